@@ -49,6 +49,16 @@ def generated(cured=False, weighted=False):
         rnd.submit(samples=200)
 
 
+def streamed():
+    model, optimizer = build()
+    validation = DataLoader(RECORDS, 10, sampler=DistributedSampler(RECORDS, 2, 0))
+    for rnd in rounds(model):
+        for _ in range(3):
+            train(model, optimizer, torch.rand(4, 10, 2))
+            list(islice(validation, 2))
+        rnd.submit(samples=200)
+
+
 def counted(cured=False):
     model, optimizer = build()
     step = 0
@@ -147,6 +157,7 @@ HARMLESS = {
     "whole epochs": partial(sampled, part=lambda loader, _: islice(loader, 3), batch=32),
     "skipping": partial(sampled, part=lambda x, r: islice(x, 2 * r.number - 2, 2 * r.number)),
     "a look at one batch": partial(sampled, part=lambda x, _: [next(iter(x)), *BATCHES][1:]),
+    "validations between the steps on a stream": streamed,
     "a short last round": partial(stepped, 8, 8, 2),
     "one step in every round": partial(stepped, 1, 1, 1),
     "a whole schedule": partial(scheduled, lambda o: lr_scheduler.StepLR(o, 4), True),

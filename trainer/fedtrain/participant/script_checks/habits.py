@@ -28,7 +28,7 @@ class Pass:
     head: list[int] = field(default_factory=list)
     drawn: int = 0
     steps: int = 0
-    """The optimizer steps that directly followed a draw, which a validation has none of."""
+    """The optimizer steps that directly followed a draw."""
 
 
 @dataclass(slots=True)
@@ -65,8 +65,9 @@ def summarize_order(passes: Sequence[Pass], steps: int) -> tuple[str | None, int
     """`Trace.order` and `Trace.drawn` of a round with these passes and optimizer steps."""
     if steps:
         passes = [one for one in passes if one.steps]
-    # A look at one batch before a loop without a sampler is followed by a step too.
-    if not passes or sum(one.steps for one in passes) < min(steps, 2):
+    # In a loop without a sampler, a step also follows each validation, and a look at one batch.
+    fed_steps = sum(one.steps for one in passes)
+    if not passes or fed_steps < min(steps, 2) or fed_steps < steps / 2:
         return None, 0
     size = max(passes, key=lambda one: one.drawn).size
     lengths: dict[tuple[int, ...], int] = {}
