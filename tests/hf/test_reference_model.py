@@ -110,7 +110,10 @@ def follow_guide(tmp_path, monkeypatch):
         exchange.model = ModelRef(path=task.output, digest=manifest["digest"])
         before = exchange.receipt(run(exchange.evaluate())).metrics
         assert exchange.receipt(run(exchange.train())).samples == len(records)
-        return before, hf.measured(trainers[-1]), trainers[-1].model
+        trained = trainers[-1]
+        after = hf.measured(trained)
+        run(exchange.train(round=2))  # Most checks of a script compare two rounds.
+        return before, after, trained.model
 
     return follow
 

@@ -80,13 +80,17 @@ def test_the_script_of_the_manual_trains_within_a_budget(tmp_path, monkeypatch):
     (script,) = (text for text in whole if "rnd.train_privately" in text)
     federation = Federation(Exchange(tmp_path), tmp_path, monkeypatch)
     federation.begin(nn.Linear(4, 1))
-    task = federation.exchange.train(budget={"epsilon": 3, "delta": 1e-5, "rounds": 3})
+    budget = {"epsilon": 3, "delta": 1e-5, "rounds": 3}
+    task = federation.exchange.train(budget=budget)
     federation.perform(task)
     forbid_script_warnings(monkeypatch)
     exec(script, {})
     receipt = federation.exchange.receipt(task)
     assert receipt.samples == 300  # `samples` counts patients, not records
     assert 0 < receipt.epsilon < 3
+    # The checks of a script compare two rounds.
+    federation.perform(federation.exchange.train(round=2, budget=budget))
+    exec(script, {})
 
 
 @pytest.mark.release
