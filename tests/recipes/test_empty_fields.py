@@ -93,6 +93,20 @@ def test_a_field_may_be_empty_in_all_records_but_not_unknown(tmp_path, name, typ
     assert raised.value.reason == "ColumnMissing"
 
 
+@pytest.mark.parametrize("field", ["allergy", "visit.allergy"])
+def test_a_small_file_that_leaves_out_an_empty_field_is_told_to_keep_it(tmp_path, field):
+    from tests.support.recipes.records import load
+
+    record = {"note": "x", "allergy": None, "visit": {"allergy": None, "ward": "a"}}
+    record["completion"] = "y"
+    templates = {"prompt": f"{{note}}{{{field}}}"}
+    with pytest.raises(DataError, match="as null") as raised:
+        load(tmp_path, "a.jsonl", json.dumps(drop_nulls(record)), templates=templates)
+    assert raised.value.reason == "ColumnMissing"
+    training, *_ = load(tmp_path, "a.jsonl", json.dumps(record), templates=templates)
+    assert len(training) == 1
+
+
 @pytest.mark.promise
 @pytest.mark.parametrize("field", ["allergy", "visit.allergy"])
 def test_with_a_budget_the_only_record_with_a_field_affects_no_other(tmp_path, field):

@@ -40,6 +40,7 @@ from fedtrain.recipes.data.values import read_text
 FILES, TEST_FILES = "recipe.data.files", "recipe.data.testFiles"
 HOLD_OUT = "recipe.data.holdOut"
 _HAS_UNREAD = Caution("has keys or columns that are ignored; data.log names them")
+_KEEP_NULLS = "; if a file leaves out a field that is always empty, write that as null"
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +59,8 @@ class MissingColumnsError(DataError):
 class _ExplainingColumns(RememberingColumns):
     def missing_error(self, location: Location) -> DataError:
         remedy = "correct the placeholders, or at a site rename them with --column OLD=NEW"
+        if self.fills_gaps:
+            remedy += _KEEP_NULLS
         problem = f"recipe.data.templates: expected {self.describe()} in each file; {remedy}"
         error = MissingColumnsError("ColumnMissing", problem)
         found = f", but found {describe_fields(self._header[1])}" if self._header[1] else ""
@@ -66,7 +69,8 @@ class _ExplainingColumns(RememberingColumns):
 
     def missing_member_error(self, location: Location, problem: MissingField) -> DataError:
         cause = f"recipe.data.templates: a file has no record with the {problem.field}"
-        error = MissingColumnsError("ColumnMissing", f"{cause}; correct the placeholder")
+        remedy = f"correct the placeholder{_KEEP_NULLS}"
+        error = MissingColumnsError("ColumnMissing", f"{cause}; {remedy}")
         error.detail = str(super().missing_member_error(location, problem))
         return error
 
