@@ -60,6 +60,10 @@ checks these and all other rules, and gives the reason and a remedy for each.
 Secure aggregation needs equal weights and a `normBound`, unless the noise is shared.
 SCAFFOLD allows no compression, and FedNova only `BFloat16` as its codec and no
 `optimizerState: Keep`. `result: Best` rules out personalization and the baseline `Alone`.
+An `evaluation.evaluator` rules out local layers, Ditto and the check of memorization, and
+`recipe.freezeBase` rules out `adapters`. `recipe.duration` must be shorter than `quorum.deadline`.
+The exchange volume's claim can't also hold data, a base model or a trainer's volume, because the
+participants could then read each other's updates.
 """
 
 
