@@ -185,6 +185,8 @@ def test_a_resident_process_trains_on_appended_lines_like_a_new_one(site, capfd)
     site.patch.setattr(Round, "submit", submit_and_append)
     site.run(first, second)
     assert "read 14 records" in capfd.readouterr().err
+    (log,) = site.federation.scratch.rglob("data.log")
+    assert "round 2: recipe.data.files: read 14 records" in log.read_text()
     assert np.array_equal(site.update(second), repeat(site, second))
 
 

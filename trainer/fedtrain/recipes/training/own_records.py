@@ -37,11 +37,17 @@ class OwnRecords:
 
     def __init__(self, recipe: Recipe[Any], temporary: Path) -> None:
         self._recipe, self._context, self._temporary = recipe, recipe.context, temporary
+        self._task = recipe.context.task
         self._splits: dict[bool, _Splits] = {}
         self._prepared: dict[Split, Records] = {}
         self._selected: dict[Split, Records] = {}
         self._warnings: set[str] = set()
         self.has_new_lines = False
+
+    def begin_round(self, number: int) -> None:
+        """Name this round in the owner's log, because a resident process began in another."""
+        if self._task is not None and not self._context.is_local_only:
+            self._task = replace(self._task, round=number)
 
     def read_training(self) -> Split:
         training, _ = self._read_once(training=True)
@@ -152,8 +158,8 @@ class OwnRecords:
         context = self._context
         if get_rank() == 0 and not context.has_budget and not context.is_trial:
             log(mark_warning(line))
-        if context.task is not None:
-            log_locally(context.task, f"round {context.task.round}: ", mark_warning(line))
+        if self._task is not None:
+            log_locally(self._task, f"round {self._task.round}: ", mark_warning(line))
 
     def _read_once(self, *, training: bool) -> _Splits:
         if training in self._splits:
@@ -170,7 +176,7 @@ class OwnRecords:
         return splits
 
     def _tokenize(self, encoder: Encoder[Any, Any], cache: Path) -> _Splits:
-        task, folder = self._context.task, fedtrain.data_dir()
+        task, folder = self._task, fedtrain.data_dir()
         if task is None:
             return prepare_splits(folder, encoder.options, encoder, cache)
         prepare = prepare_privately if self._context.has_budget else prepare_openly

@@ -37,6 +37,7 @@ class Tasks(ABC):
         if recipe.settings.evaluate_only or not recipe.settings.files:
             message = "the command allows only an evaluation; to train, set recipe.data.files"
             raise ContractError("BadRecipe", f"{message}, and spec.rounds to 1 or more")
+        self._records.begin_round(rnd.number)
         self._check_files(with_tests=False)
         self._take_new_lines()
         split = self._begin_round(rnd)
