@@ -198,7 +198,9 @@ def test_activations_are_kept_in_smaller_passes_or_else_recomputed_without_a_fai
 ):
     begin(site, num_hidden_layers=8, max_position_embeddings=512)
     updates, logs = [], []
-    for attempt, mib in enumerate((120, 70, 46), 1):
+    # The allocator takes segments of 20 MiB, which exceed a trial's margin on such small cards.
+    # So each card that a trial fills has whole segments, and 6 MiB for small tensors.
+    for attempt, mib in enumerate((120, 66, 46), 1):
         leave_free(mib)
         failures = torch.cuda.memory_stats()["num_ooms"]
         site.run(task := site.task(1, attempt, **OPTIONS))
