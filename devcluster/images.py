@@ -39,6 +39,14 @@ class Build:
     arguments: tuple[str, ...] = ()
 
 
+def run_buildah(*words: str | pathlib.Path) -> str:
+    """Run a command of buildah, and return its output.
+
+    Even a quick one may wait for minutes, because another process's push locks the storage.
+    """
+    return shell.run("buildah", *words, seconds=3600)
+
+
 def repository(image: str) -> str:
     """An image's name without a registry and with a tag: `fedtrain/controller:dev`."""
     for prefix in ("localhost/", f"{settings.REGISTRY_NAME}/"):
@@ -70,13 +78,13 @@ def load(image: str, *, by_digest: bool = False) -> str:
         raise report.DevclusterError("the cluster is down; start it with `python -m devcluster up`")
     name = pullable(image)
     with report.step(f"pushing {name}"), tempfile.NamedTemporaryFile("r") as digest:
-        push = ("buildah", "push", "--digestfile", digest.name)
+        push = ("push", "--digestfile", digest.name)
         if current.foreign_registry is not None:
-            shell.run(*push, image, f"docker://{name}", seconds=3600)
+            run_buildah(*push, image, f"docker://{name}")
         else:
             target = f"docker://{current.place.registry_address}/{repository(image)}"
             options = ("--tls-verify=false", *_FAST)
-            shell.run(*push, *options, image, target, seconds=1800)
+            run_buildah(*push, *options, image, target)
         return f"{name.rpartition(':')[0]}@{digest.read()}" if by_digest else name
 
 
@@ -87,11 +95,11 @@ def pin(image: str, today: datetime.date) -> str:
     Newer ones stay, since another checkout may be using them.
     """
     name = image.rpartition(":")[0]
-    identity = shell.run("buildah", "images", "--quiet", image).split()[0]
+    identity = run_buildah("images", "--quiet", image).split()[0]
     pinned = f"{name}:{today}-{identity}"
-    shell.run("buildah", "tag", image, pinned)
+    run_buildah("tag", image, pinned)
     recent = (f"{name}:{today}-", f"{name}:{today - datetime.timedelta(days=1)}-")
-    for known in shell.run("buildah", "images", "--format", "{{.Name}}:{{.Tag}}").split():
+    for known in run_buildah("images", "--format", "{{.Name}}:{{.Tag}}").split():
         if re.fullmatch(f"{re.escape(name)}:{_PINNED}", known) and not known.startswith(recent):
             remove(known)
     return pinned
@@ -100,10 +108,10 @@ def pin(image: str, today: datetime.date) -> str:
 def remove(image: str) -> None:
     """Remove a tag, with any containers that interrupted builds have left on its image."""
     try:
-        shell.run("buildah", "rmi", image, seconds=300)
+        run_buildah("rmi", image)
     except report.DevclusterError:
         # Not at once, because an image with another tag may have the container of a running build.
-        shell.run("buildah", "rmi", "--force", image, seconds=300)
+        run_buildah("rmi", "--force", image)
 
 
 def base() -> str:
@@ -181,15 +189,15 @@ def pip_configuration(environment: dict[str, str]) -> str:
 
 
 def _exists(name: str) -> bool:
-    return bool(shell.run("buildah", "images", "--quiet", "--filter", f"reference={name}").strip())
+    return bool(run_buildah("images", "--quiet", "--filter", f"reference={name}").strip())
 
 
 def _commit(name: str, content: pathlib.Path, *, command: str) -> None:
     """Make an image with one layer: the unpacked archive, or a single file."""
-    container = shell.run("buildah", "from", "scratch").strip()
+    container = run_buildah("from", "scratch").strip()
     try:
-        shell.run("buildah", "add", container, content, "/", seconds=300)
-        shell.run("buildah", "config", "--cmd", f'["{command}"]', container)
-        shell.run("buildah", "commit", container, name, seconds=300)
+        run_buildah("add", container, content, "/")
+        run_buildah("config", "--cmd", f'["{command}"]', container)
+        run_buildah("commit", container, name)
     finally:
-        shell.run("buildah", "rm", container)
+        run_buildah("rm", container)

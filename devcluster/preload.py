@@ -1,6 +1,6 @@
 """Puts an image on every node under a name without a registry, like `kind load docker-image`."""
 
-from devcluster import cluster, images, lock, shell, stack
+from devcluster import cluster, images, lock, stack
 
 _DEFAULT_REGISTRY = "docker.io"
 """What the kubelet and kind put before a name such as fedtrain/controller."""
@@ -14,7 +14,7 @@ def preload_image(image: str, name: str) -> None:
     """
     # All clusters share the registry's tags.
     with lock.alone("preloaded images", seconds=3600):
-        shell.run("buildah", "tag", f"localhost/{images.repository(image)}", f"localhost/{name}")
+        images.run_buildah("tag", f"localhost/{images.repository(image)}", f"localhost/{name}")
         try:
             images.load(f"localhost/{name}")
         finally:

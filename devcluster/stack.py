@@ -129,17 +129,17 @@ def _build(
 def image_bytes() -> int:
     """The size of the controller's unpacked image, in bytes."""
     image = _build_stage("controller")
-    name = shell.run("buildah", "from", "--pull-never", image, seconds=120).strip()
+    name = images.run_buildah("from", "--pull-never", image).strip()
     try:
-        root = shell.run("buildah", "mount", name).strip()
+        root = images.run_buildah("mount", name).strip()
         return int(shell.run("du", "-sb", root, seconds=120).split()[0])
     finally:
-        shell.run("buildah", "rm", name)
+        images.run_buildah("rm", name)
 
 
 def labels() -> dict[str, str]:
     """The labels of the controller's image."""
-    said = shell.run("buildah", "inspect", "--type", "image", _build_stage("controller"))
+    said = images.run_buildah("inspect", "--type", "image", _build_stage("controller"))
     return typing.cast(dict[str, str], json.loads(said)["OCIv1"]["config"]["Labels"])
 
 
