@@ -40,11 +40,11 @@ class Build:
 
 
 def run_buildah(*words: str | pathlib.Path) -> str:
-    """Run a command of buildah, and return its output.
+    """Run a quick command of buildah, and return its output.
 
-    Even a quick one may wait for minutes, because another process's push locks the storage.
+    It may wait as long as a push takes, because another process's push locks the storage.
     """
-    return shell.run("buildah", *words, seconds=3600)
+    return shell.run("buildah", *words, seconds=1800)
 
 
 def repository(image: str) -> str:
@@ -78,13 +78,13 @@ def load(image: str, *, by_digest: bool = False) -> str:
         raise report.DevclusterError("the cluster is down; start it with `python -m devcluster up`")
     name = pullable(image)
     with report.step(f"pushing {name}"), tempfile.NamedTemporaryFile("r") as digest:
-        push = ("push", "--digestfile", digest.name)
+        push = ("buildah", "push", "--digestfile", digest.name)
         if current.foreign_registry is not None:
-            run_buildah(*push, image, f"docker://{name}")
+            shell.run(*push, image, f"docker://{name}", seconds=3600)
         else:
             target = f"docker://{current.place.registry_address}/{repository(image)}"
             options = ("--tls-verify=false", *_FAST)
-            run_buildah(*push, *options, image, target)
+            shell.run(*push, *options, image, target, seconds=1800)
         return f"{name.rpartition(':')[0]}@{digest.read()}" if by_digest else name
 
 
