@@ -48,10 +48,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):  # an ASCII terminal gets \xf6 instead of ö
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
-        from fedtrain.common import installation
+        from fedoperator.cli import interrupts
 
-        with installation.guard("this command"):
-            return _dispatch(sys.argv[1:] if arguments is None else list(arguments))
+        with interrupts.recover_interrupts():
+            from fedtrain.common import installation
+
+            with installation.guard("this command"):
+                return _dispatch(sys.argv[1:] if arguments is None else list(arguments))
     except KeyboardInterrupt:
         return 130
 

@@ -36,7 +36,6 @@ def test_one_link_names_who_has_not_joined_and_then_shows_the_training(tmp_path,
         until(lambda: "Waiting for south to join" in read_page(), PATIENCE)
         join("south")
         until(lambda: "Which protection" in read_page(), PATIENCE)
-        run.shows("not connected")  # pydantic can swallow a Ctrl-C before the run handles signals
         run.press_ctrl_c()
         assert run.ends() == 130
     assert run.text.count("your page is at") == 1
