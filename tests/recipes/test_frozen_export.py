@@ -62,6 +62,7 @@ def test_the_code_on_the_card_gives_the_reported_loss(tmp_path, monkeypatch, cha
     out = tmp_path / "export"
     export.export(site.exchange.root / site.exchange.model.path, out, base=str(site.base))
     (script := tmp_path / "card.py").write_text(card_code.choose_code(out))
+    assert "pip install sentence-transformers" in script.read_text()
     monkeypatch.chdir(out)
     card = runpy.run_path(str(script))
     logits = card["model"].encode([text for text, _ in rows], convert_to_tensor=True)

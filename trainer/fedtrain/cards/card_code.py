@@ -23,7 +23,7 @@ from safetensors.numpy import load_file
 tensors = load_file(f"{{folder}}/{file}")"""
 
 _SENTENCES = """\
-from sentence_transformers import SentenceTransformer
+from sentence_transformers import SentenceTransformer  # pip install sentence-transformers
 
 {folder}
 model = SentenceTransformer(folder)
@@ -33,7 +33,7 @@ _FROZEN = """\
 import json
 from pathlib import Path
 
-from sentence_transformers import SentenceTransformer
+from sentence_transformers import SentenceTransformer  # pip install sentence-transformers
 
 {folder}
 model = SentenceTransformer(folder)
