@@ -25,6 +25,12 @@ def in_a_finalizer(action):
 def in_a_class(action):
     type("Model", (), {{"field": type("Field", (), {{"__set_name__": action}})()}})
 
+def in_a_lazy_import(action):
+    try:
+        in_a_class(action)
+    except RuntimeError as error:
+        raise ImportError from error
+
 def in_a_schema(action):
     check = type("Check", (), {{"__call__": print, "__getattr__": action, "__repr__": action}})
     SchemaValidator(core_schema.no_info_plain_validator_function(check()))
@@ -70,7 +76,8 @@ def _run_while_loading(code, before="", afterwards=""):
 
 
 @pytest.mark.parametrize(
-    "place", ["in_a_finalizer", "in_a_class", "in_a_schema", "where_errors_are_cleared"]
+    "place",
+    ["in_a_finalizer", "in_a_class", "in_a_lazy_import", "in_a_schema", "where_errors_are_cleared"],
 )
 def test_ctrl_c_is_neither_lost_nor_a_stack_trace(place):
     done = _run_while_loading(f"{place}(press_ctrl_c); time.sleep(20)")
@@ -86,15 +93,15 @@ def test_any_other_error_there_is_still_shown(place, code):
     assert "ValueError: a fault" in done.stderr
 
 
-def test_a_late_ctrl_c_does_not_reach_the_caller_of_a_command_that_has_ended():
-    late = "sys.stdout.flush = lambda: (vars(sys.stdout).clear(), in_a_finalizer(press_ctrl_c))"
-    done = _run_while_loading(late, afterwards="time.sleep(1)")
-    assert done.stdout.startswith("fedtrain ")
-    assert done.stderr == ""
+@pytest.mark.parametrize("end", ["pass", "sys.exit(0)"])
+def test_a_command_that_ends_first_reports_ctrl_c_and_its_caller_gets_no_second_one(end):
+    done = _run_while_loading(f"in_a_finalizer(press_ctrl_c); {end}", afterwards="time.sleep(1)")
+    assert (done.returncode, done.stderr) == (130, "")
 
 
-def test_a_slow_cleanup_is_not_interrupted_again():
-    done = _run_while_loading("before_a_cleanup(press_ctrl_c)")
+@pytest.mark.parametrize("first", ["pass", "in_a_finalizer(press_ctrl_c)"])
+def test_a_slow_cleanup_is_not_interrupted_again(first):
+    done = _run_while_loading(f"{first}; before_a_cleanup(press_ctrl_c)")
     assert (done.returncode, done.stdout, done.stderr) == (130, "clean\n", "")
 
 

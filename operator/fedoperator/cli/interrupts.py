@@ -1,4 +1,4 @@
-"""Makes one Ctrl-C enough, wherever it arrives.
+"""Keeps a command from ignoring a Ctrl-C.
 
 Python raises KeyboardInterrupt in whichever code is running. A finalizer cannot pass it on, and
 native code may clear it or raise an error of its own instead. That happens mostly while a command
@@ -16,7 +16,8 @@ from collections.abc import Callable, Iterator
 from types import FrameType
 
 _DELAY = 0.2
-"""Seconds until an interrupt is sent again, by when the code that discarded it has returned."""
+"""Seconds until an interrupt is sent again, by when the code that discarded it has returned.
+If that code raised an error instead, a cleanup that takes longer is interrupted too."""
 
 
 @contextlib.contextmanager
@@ -39,7 +40,15 @@ def recover_interrupts() -> Iterator[None]:
             repeats.append(repeat)
             repeat.start()
 
+    def cancel_repeats() -> None:
+        while repeats:
+            repeats.pop().cancel()
+
+    def is_repeat_pending() -> bool:
+        return any(repeat.is_alive() for repeat in repeats)
+
     def raise_interrupt(number: int, frame: FrameType | None) -> None:
+        cancel_repeats()
         # A variable for the interrupt would keep it alive through its own traceback.
         raise _create_interrupt(on_discard=repeat_interrupt)
 
@@ -51,18 +60,28 @@ def recover_interrupts() -> Iterator[None]:
         sys.unraisablehook = report_other_errors
         signal.signal(signal.SIGINT, raise_interrupt)
         yield
-    except Exception as error:
-        # Python 3.11 wraps an interrupt in `__set_name__`, and pydantic replaces it.
-        is_wrapped = isinstance(error.__cause__, KeyboardInterrupt)
-        if is_wrapped or any(repeat.is_alive() for repeat in repeats):
+    except (Exception, SystemExit) as error:
+        # pydantic's error does not keep its cause, so any error just after a Ctrl-C stands for it.
+        if is_repeat_pending() or _is_caused_by_interrupt(error):
             raise KeyboardInterrupt from error
         raise
+    else:
+        if is_repeat_pending():
+            raise KeyboardInterrupt
     finally:
         has_ended = True
-        for repeat in repeats:
-            repeat.cancel()
+        cancel_repeats()
         signal.signal(signal.SIGINT, signal.default_int_handler)
         sys.unraisablehook = previous_hook
+
+
+def _is_caused_by_interrupt(error: BaseException) -> bool:
+    """Python 3.11 wraps an interrupt in `__set_name__`, and a lazy import may wrap that again."""
+    seen = set()
+    while error.__cause__ is not None and id(error) not in seen:  # `raise error from error` loops
+        seen.add(id(error))
+        error = error.__cause__
+    return isinstance(error, KeyboardInterrupt)
 
 
 def _create_interrupt(on_discard: Callable[[], None]) -> KeyboardInterrupt:
