@@ -141,6 +141,7 @@ nav:
   - The check of memorization: reference/memorization.md
   - Releases:
     - CHANGELOG.md
+    - releases/0.10.0.md
     - releases/0.9.0.md
     - releases/0.8.0.md
     - releases/0.7.0.md

@@ -19,6 +19,7 @@ RELEASES = {
     7: "900416c5",
     8: "86c4ab0e",
     9: "88aa1be9",
+    10: "db2b464d",
 }
 """The commit that released each format of stored data."""
 LATEST = RELEASES[max(RELEASES)]
