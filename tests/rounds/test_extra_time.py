@@ -1,5 +1,7 @@
 """A slow participant that the quorum needs gets more time, instead of the same limit for ever."""
 
+from datetime import timedelta
+
 import pytest
 
 from fedoperator.cli import hints
@@ -8,6 +10,7 @@ from fedoperator.rounds.participants import extra_time
 from fedoperator.rounds.status import outlook
 from fedtrain.contract import Role
 from tests.support.rounds.simulator import a_cluster, sealed
+from tests.support.rounds.timed_histories import NAMES, History, play
 from tests.support.rounds.timed_world import TimedWorld, a_readme_cluster, assert_complete
 
 QUORUM = {"minimum": 2, "deadline": "1h"}
@@ -73,9 +76,68 @@ def test_a_run_gives_up_only_after_the_longest_attempt_and_a_cure_brings_one_mor
     assert cluster.training.status.reason == "TooSlow"
 
 
-def test_a_met_quorum_does_not_wait_for_the_extra_time():
-    world = TimedWorld(a_cluster(3, rounds=1, quorum=QUORUM), {"north": 70, "south": 100}).run()
-    assert [world.cluster.participant(n).state for n in ("north", "south")] == ["Accepted", "Late"]
+def test_members_that_are_all_a_little_slow_lose_one_attempt_and_no_update():
+    minutes = {name: [70 + 2 * number] * 4 for number, name in enumerate(NAMES)}
+    outcome = play(History(minimum=2, minutes=minutes, checkpoint_every=1))
+    assert outcome.updates == dict.fromkeys(NAMES, 4)
+    assert outcome.lost_attempts == dict.fromkeys(NAMES, 1)
+
+
+def a_round_in_which_north_has_earned(hours):
+    """Round 2 of three members with a quorum of two, all of which have just started."""
+    cluster = a_cluster(3, quorum=QUORUM).in_round(2)
+    rnd = cluster.round()
+    status = rnd.status.replace(time_limits={"north": hours * 3600.0})
+    cluster.rounds[rnd.name] = rnd.replace(status=status)
+    for key in cluster.active_tasks():
+        cluster.mark_ready(key)
+    return cluster.settle()
+
+
+@pytest.mark.parametrize(
+    ("quorum_after", "late_after"), [(0, 60), (20, 80), (170, 230), (200, 240), (None, 240)]
+)
+def test_another_member_has_that_limit_until_one_deadline_after_the_quorum(
+    quorum_after, late_after
+):
+    cluster = a_round_in_which_north_has_earned(hours=4)
+    start = cluster.now
+    if quorum_after is not None:
+        cluster.advance_time(minutes=quorum_after)
+        cluster.succeed(cluster.task("north"))
+        cluster.succeed(cluster.task("south"))
+    assert cluster.settle().participant("east").state == "Running"
+    assert cluster.last_plan.wake_at == start + timedelta(minutes=late_after)
+    cluster.now = cluster.last_plan.wake_at
+    assert cluster.settle().participant("east").state == "Late"
+
+
+def test_the_status_blames_only_the_member_that_has_earned_the_limit():
+    cluster = a_round_in_which_north_has_earned(hours=4)
+    cluster.succeed(cluster.task("north"))
+    status = cluster.settle().training.status
+    assert status.reason == "DeadlineExtended"
+    assert [name for name in NAMES if name in status.message] == ["north"]
+
+
+def test_a_member_that_has_used_the_shared_time_keeps_as_much_as_it_needed():
+    cluster = a_round_in_which_north_has_earned(hours=8)
+    cluster.advance_time(minutes=50)
+    cluster.succeed(cluster.task("east"))
+    cluster.settle().advance_time(minutes=80)
+    cluster.succeed(cluster.task("south"))
+    assert cluster.settle().round().status.time_limits == {"north": 8 * 3600, "south": 4 * 3600}
+
+
+def test_a_member_that_was_never_late_has_time_for_its_baseline_and_fine_tuning():
+    """South starts later than north, whose lateness therefore gives it more time."""
+    evaluation = {"by": "Participants", "baselines": ["Alone"]}
+    cluster = a_readme_cluster(rounds=3, pods="PerRound", evaluation=evaluation).in_round(1)
+    cluster.mark_ready(cluster.task("north"))
+    cluster.settle().advance_time(minutes=30)
+    world = TimedWorld(cluster, {"north": 100, "south": 100}).run()
+    assert world.stopped == [FIRST_ATTEMPT]
+    assert_complete(cluster)
 
 
 def test_on_miss_fail_keeps_the_deadline_even_of_a_participant_that_had_more():

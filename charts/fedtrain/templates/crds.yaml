@@ -9206,9 +9206,9 @@ spec:
                 maxProperties: 1000
                 type: object
                 x-kubernetes-map-type: atomic
-                description: Seconds that replace quorum.deadline for each participant that was late
-                  although a quorum needed it. At most ten deadlines apply, and at twenty it is not
-                  invited again.
+                description: Seconds that replace quorum.deadline for each participant that has needed
+                  more time. In training, all share the longest. At most ten deadlines apply, and
+                  at twenty a participant is not invited again.
                 additionalProperties:
                   minimum: 0
                   type: number

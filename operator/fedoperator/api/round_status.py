@@ -241,8 +241,9 @@ class RoundStatus(StatusModel):
     the same if you edit spec.quorum, because key holders refuse updates whose tasks differ."""
 
     time_limits: TimeLimits | None = None
-    """Seconds that replace quorum.deadline for each participant that was late although a quorum
-    needed it. At most ten deadlines apply, and at twenty it is not invited again."""
+    """Seconds that replace quorum.deadline for each participant that has needed more time. In
+    training, all share the longest. At most ten deadlines apply, and at twenty a participant is
+    not invited again."""
 
     misses: int = 0
     """Number of times that the round missed its quorum, or lacked key holders."""

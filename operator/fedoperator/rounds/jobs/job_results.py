@@ -47,7 +47,7 @@ def collect(context: Context, rnd: FederatedRound) -> FederatedRound:
         return deadline.account_for_outage(context, rnd, role, task, updated)
 
     number = rnd.spec.round
-    status = extra_time.shorten(context, rnd.status, rnd.status.map_tasks(update))
+    status = extra_time.adjust(context, rnd.status, rnd.status.map_tasks(update))
     if status.phase == "Gathering":
         status = secagg.apply_gathering(context, number, status)
     elif status.phase == "Opening":

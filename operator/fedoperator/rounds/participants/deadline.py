@@ -163,7 +163,7 @@ def _clock_ends_at(
         return None
     start = task.started_at if task.state == "Running" else clocks[role]
     if task.state == "Running":
-        limit = extra_time.find_limit(context.spec.quorum, status, role, task.name) or limit
+        limit = extra_time.find_limit(context.spec.quorum, status, role, task) or limit
     if role is Role.ALONE and task.state == "Running" and status.global_model is not None:
         # The task trains all rounds, and then evaluates.
         limit = min(limit * (status.global_model.round + 1), LONGEST)
@@ -231,7 +231,7 @@ def _allow_for_turn(
     for _, other in rnd.status.tasks():
         is_here = context.spec.site_for(other.name) is None
         if other.state == "Late" and other.started_at is not None and is_here:
-            longer = extra_time.find_limit(context.spec.quorum, rnd.status, role, other.name)
+            longer = extra_time.find_limit(context.spec.quorum, rnd.status, role, other)
             ran = _stretch_for_fine_tuning(context, role, task, longer) if longer else limit
             due = max(due, context.find_end(other.started_at, ran + limit))
     return due
@@ -362,7 +362,7 @@ def _mark_late(
 ) -> TaskStatus:
     ran, limit = task.state == "Running", context.spec.quorum.deadline
     text = f"not reported within quorum.deadline ({limit})"
-    if longer := extra_time.find_limit(context.spec.quorum, status, role, task.name):
+    if longer := extra_time.find_limit(context.spec.quorum, status, role, task):
         text = f"not reported within its extended deadline ({extra_time.format_limit(longer)})"
     if was_awaited:
         text = f"not reported within {MAX_DEADLINES} times quorum.deadline ({limit})"

@@ -181,16 +181,18 @@ def _check_delays(context: Context, rounds: Rounds) -> _Delay | None:
 
 def _check_extra_time(context: Context, rounds: Rounds) -> _Delay | None:
     current = rounds[max(rounds)].status
-    for task in current.participants:
-        limit = extra_time.find_limit(context.spec.quorum, current, Role.TRAIN, task.name)
-        if limit is not None and task.is_live:
-            longer = extra_time.format_limit(limit)
-            text = (
-                f"participant {task.name} was late, so it may take {longer} while the quorum "
-                "needs it; raise spec.quorum.deadline to that if it is always slow"
-            )
-            return _Delay(reason="DeadlineExtended", message=text)
-    return None
+    limit = extra_time.find_shared_limit(context.spec.quorum, current)
+    is_awaited = current.quorum_at is None and any(task.is_live for task in current.participants)
+    if limit is None or not is_awaited:
+        return None
+    limits = current.time_limits or {}
+    slowest = max(limits, key=limits.__getitem__)
+    text = (
+        f"participant {slowest} needed more time, so each one may take "
+        f"{extra_time.format_limit(limit)} until the quorum is met; raise spec.quorum.deadline to "
+        "that if it is always slow"
+    )
+    return _Delay(reason="DeadlineExtended", message=text)
 
 
 _CHECKS = (
@@ -243,7 +245,7 @@ def _quorum_problem(training: Training, status: RoundStatus) -> Problem:
     minimum, count = training.spec.quorum.minimum, len(training.spec.participants)
     slow = extra_time.list_exhausted(training.spec, status)
     if count >= minimum and slow and status.not_before is None:  # nobody else will be invited
-        limit = extra_time.find_limit(training.spec.quorum, status, Role.TRAIN, slow[0])
+        limit = extra_time.find_shared_limit(training.spec.quorum, status)
         assert limit is not None, "it has had the longest limit"
         most = extra_time.format_limit(limit)
         message = (

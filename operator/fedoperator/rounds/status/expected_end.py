@@ -110,6 +110,6 @@ def _expect_task_end(
         return None
     if spec.quorum.deadline is None or task.started_at is None:
         return task.ends_at
-    longer = extra_time.find_limit(spec.quorum, status, Role.TRAIN, task.name)
+    longer = extra_time.find_limit(spec.quorum, status, Role.TRAIN, task)
     limit = longer or parse_duration(spec.quorum.deadline)
     return max(now, min(task.ends_at, task.started_at + limit))
