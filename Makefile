@@ -132,7 +132,8 @@ lint: ## Check formatting, style, types and import layers
 CORE = $(addprefix tests/,api rounds verdicts resources controller kube contract common aggregation \
 	strategies files hub supervisor forecast report generate)
 SMOKE = tests/recipes/test_smoke.py tests/sites/agent/test_agent.py tests/shared_noise/test_run.py
-TEST_QUICK = $(TEST) -n auto -m "(smoke or $(QUICK)) and $(PYTHON_ONLY)"
+OF_CHECK = (smoke or $(QUICK)) and $(PYTHON_ONLY)
+TEST_QUICK = $(TEST) -n auto -m "$(OF_CHECK)"
 .PHONY: test
 test: $(KERNEL) ## The core's quick tests and a few whole trainings; it needs only Python
 	$(TEST_QUICK) $(CORE) $(SMOKE)
@@ -173,37 +174,65 @@ test-cluster: tools $(KERNEL) ## A part of .ci/run: the tests that need Debian, 
 test-gpu: $(KERNEL) ## All GPU tests, on this machine's GPUs or else on simulated ones: minutes
 	$(TEST_GPU) -n 2 -m gpu
 
-# On two cores each part can take hours, without building its tools.
-RELEASE_PARTS = tests cluster lowest newest older newer
-GANG = tests/controller/test_gang_scheduling.py
+# A part of test-release or test-weekly is a target, and so is each of its steps, PART.STEP, so that
+# --keep-going runs the later ones after a failure.
+RELEASE_PARTS = tests gpu newest cluster
+WEEKLY_PARTS = lowest newest older newer shares strategies tools cluster
+CHECK_PART = $(if $(filter-out $(1),$(basename $(PART))),$(error PART=$(PART) is not one of: $(1)))
+RUN_PARTS = $(call CHECK_PART,$(1))--keep-going $(addprefix $@-,$(or $(PART),$(1)))
+.PHONY: $(addprefix test-release-,$(RELEASE_PARTS)) $(addprefix test-weekly-,$(WEEKLY_PARTS))
+
 TESTED_FILE = .tested
-# Records the test files that have passed, until all parts that were asked for have.
-PASSED_FOLDER = .pytest_cache/passed
-RESUME = --resume=$(PASSED_FOLDER)/$(basename $@)
-TEST_RELEASE = $(TEST_UNFORKED) $(RESUME)
 # The checkout's commit, or nothing if a file differs from it.
 CLEAN_COMMIT = $(if $(shell git status --porcelain),,$(shell git rev-parse HEAD))
-TARGETS_ASKED = $(addprefix test-release-,$(or $(PART),$(RELEASE_PARTS)))
-RECORDS_ASKED = $(addprefix $(PASSED_FOLDER)/,$(TARGETS_ASKED))
-# Lists the records of files that passed on other code than this commit's.
-FIND_OTHER_RECORDS = mkdir -p $(PASSED_FOLDER) && find $(PASSED_FOLDER) -type f ! -name "$(CLEAN_COMMIT)"
-.PHONY: test-release $(addprefix test-release-,$(RELEASE_PARTS))
-test-release: ## The remaining tests, and other versions of dependencies: hours; it resumes unless FRESH=1
-	$(if $(FRESH),rm -rf $(RECORDS_ASKED))
-	$(MAKE) --keep-going $(TARGETS_ASKED) || { rm -f $(TESTED_FILE); exit 1; }
+.PHONY: test-release
+test-release: ## The gate of a release, after .ci/run; PART=tests, gpu, newest or cluster runs one part
+	$(MAKE) $(call RUN_PARTS,$(RELEASE_PARTS)) || { rm -f $(TESTED_FILE); exit 1; }
 	@# make expands a whole recipe before it runs, so this is the commit at which the tests began.
-	$(if $(PART),,if test -z "$$($(FIND_OTHER_RECORDS))"; then echo $(CLEAN_COMMIT); fi > $(TESTED_FILE))
-	rm -rf $(RECORDS_ASKED)
-# Each step is a target, PART.STEP, so that --keep-going runs the later steps after a failure.
-test-release-tests: $(addprefix test-release-tests.,forking rest gpu)
+	$(if $(PART),,echo $(CLEAN_COMMIT) > $(TESTED_FILE))
+
+.PHONY: test-weekly
+test-weekly: ## The tests outside the gate, which take hours; CONTRIBUTING.md says when to run each PART
+	$(MAKE) $(call RUN_PARTS,$(WEEKLY_PARTS))
+
+# These tests are about a program's start, among other things, so the gate does not fork them.
+STARTING = tests/cli tests/docs
+# The release tests of these places are weekly ones.
+SHARES = tests/shares
+OTHER_IMPLEMENTATIONS = $(addprefix tests/strategies/test_against_,byzfl.py flower.py)
+TOOLS = tests/benchmarks tests/devcluster tests/soak
+GANG = tests/controller/test_gang_scheduling.py
+NOT_WEEKLY = $(addprefix --ignore=,$(SHARES) $(OTHER_IMPLEMENTATIONS) $(TOOLS) $(GANG))
+# On a real cluster it is the other way round, and only these are in the gate.
+GATE_CLUSTER = $(addprefix tests/e2e/test_,readme.py digits.py private.py sealed.py released_upgrade.py) \
+	tests/chart/test_upgrade.py tests/release/test_images.py
+RELEASE_HERE = release and not cluster and not gpu
+TEST_ON_CLUSTER = workers=$$($(PYTHON) -m devcluster.disk) && $(TEST) -n $$workers -m "release and cluster"
+
+test-release-tests: $(addprefix test-release-tests.,forking starting rest)
 test-release-tests.forking: tools $(KERNEL)
-	$(TEST_RELEASE) -n 2 -m "release and not cluster" $(FORKING)
+	$(TEST) -n 2 -m "$(RELEASE_HERE)" $(FORKING)
+test-release-tests.starting: tools $(KERNEL)
+	$(TEST_UNFORKED) -n 2 -m "$(RELEASE_HERE)" $(STARTING)
 test-release-tests.rest: tools proxies $(KERNEL)
-	$(TEST_RELEASE) -n 2 -m "release and not cluster and not gpu" $(addprefix --ignore=,$(FORKING) $(GANG))
-test-release-tests.gpu: tools $(KERNEL)
-	$(TEST_GPU) $(RESUME) -n 2 -m gpu
+	$(TEST) -n 3 -m "$(RELEASE_HERE)" $(addprefix --ignore=,$(FORKING) $(STARTING)) $(NOT_WEEKLY)
+test-release-gpu: tools $(KERNEL)
+	$(TEST_GPU) -n 2 -m "release and gpu" $(NOT_WEEKLY)
 test-release-cluster: tools
-	workers=$$($(PYTHON) -m devcluster.disk) && $(TEST_RELEASE) -n $$workers -m "release and cluster"
+	$(TEST_ON_CLUSTER) $(GATE_CLUSTER)
+
+test-weekly-shares: tools $(KERNEL)
+	$(TEST_UNFORKED) -n 2 -m "$(RELEASE_HERE)" $(SHARES)
+test-weekly-strategies: $(KERNEL)
+	$(TEST) -n 2 -m "$(RELEASE_HERE)" $(OTHER_IMPLEMENTATIONS)
+test-weekly-tools: $(addprefix test-weekly-tools.,cpu gpu)
+test-weekly-tools.cpu: tools proxies $(KERNEL)
+	$(TEST_UNFORKED) -n 2 -m "$(RELEASE_HERE)" $(TOOLS)
+test-weekly-tools.gpu: $(KERNEL)
+	$(TEST_GPU) -n 2 -m "release and gpu" $(TOOLS)
+test-weekly-cluster: tools
+	$(TEST_ON_CLUSTER) $(addprefix --ignore=,$(GATE_CLUSTER))
+
 # Warnings that old packages cause in each other: torch 2.9 and matplotlib 3.9.
 WARNINGS_lowest = -W "ignore:TypedStorage is deprecated:UserWarning" \
 	-W "ignore::pyparsing.warnings.PyparsingDeprecationWarning"
@@ -211,39 +240,48 @@ WARNINGS_lowest = -W "ignore:TypedStorage is deprecated:UserWarning" \
 OF_LIBRARIES = tests/tracking/test_mlflow.py tests/hf/test_other_tools.py tests/recipes/test_templates.py
 OF_KUBERNETES = $(addprefix tests/controller/test_,operator.py remote_jobs.py volumes.py) \
 	tests/sites/*/test_kubernetes*.py
-# A test that hangs prints its stack and fails after 15 minutes.
+# Tests with the oldest or the newest dependencies. Importing those is part of the subject, so no
+# program is forked. A test that hangs prints its stack and fails after 15 minutes.
 TEST_VERSIONS = venv=$$($(PYTHON) .ci/venv dev $*) && PATH="$$venv/bin:$$PATH" OMP_NUM_THREADS=1 \
-	$(PYTEST) $(RESUME) -n 2 $(WARNINGS_$*) \
-	-o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true
-# Tests with the oldest and the newest dependencies.
-VERSIONS = test-release-lowest test-release-newest
-$(VERSIONS): %: %.forking %.libraries %.rest
-$(VERSIONS:=.forking): test-release-%.forking: tools
+	$(PYTEST) -n 2 $(WARNINGS_$*) -o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true
+TEST_LIBRARIES = $(TEST_VERSIONS) -m "release and not apiserver" -k "not transformers_4" $(OF_LIBRARIES)
+NO_BYZFL = --ignore=tests/strategies/test_against_byzfl.py # its torchvision needs the pinned torch
+test-release-newest: $(addprefix test-release-newest.,quick starting libraries)
+test-release-newest.quick: test-release-%.quick: $(KERNEL)
+	$(TEST_VERSIONS) -m "$(OF_CHECK)" $(NO_BYZFL)
+test-release-newest.starting: test-release-%.starting: $(KERNEL)
+	$(TEST_VERSIONS) -m "$(SLOW)" $(STARTING)
+test-release-newest.libraries: test-release-%.libraries: tools
+	$(TEST_LIBRARIES)
+VERSIONS = test-weekly-lowest test-weekly-newest
+$(VERSIONS): %: %.forking %.rest
+test-weekly-lowest: test-weekly-lowest.libraries
+test-weekly-lowest.libraries: test-weekly-%.libraries: tools
+	$(TEST_LIBRARIES)
+$(VERSIONS:=.forking): test-weekly-%.forking: tools
 	$(TEST_VERSIONS) -m "$(ALONE)" $(FORKING)
-$(VERSIONS:=.libraries): test-release-%.libraries: tools
-	$(TEST_VERSIONS) -m "release and not apiserver" -k "not transformers_4" $(OF_LIBRARIES)
-$(VERSIONS:=.rest): test-release-%.rest: tools
-	$(TEST_VERSIONS) -m "$(ALONE)" $(addprefix --ignore=,$(FORKING)) \
-		--ignore=tests/strategies/test_against_byzfl.py # byzfl's torchvision needs the pinned torch
+$(VERSIONS:=.rest): test-weekly-%.rest: tools
+	$(TEST_VERSIONS) -m "$(ALONE)" $(addprefix --ignore=,$(FORKING)) $(NO_BYZFL)
+
 # Tests with an API server, on the oldest supported Kubernetes.
-test-release-older: $(addprefix test-release-older.,usual release)
-test-release-older.usual: tools
-	FEDTRAIN_KUBERNETES=1.32 $(TEST_RELEASE) -n 4 -m "apiserver and not release" tests/api \
+test-weekly-older: $(addprefix test-weekly-older.,usual release)
+test-weekly-older.usual: tools
+	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 4 -m "apiserver and not release" tests/api \
 		tests/controller tests/kube tests/resources tests/sites/*/test_kubernetes*.py \
 		--ignore=tests/api/test_random_trainings_finish.py # it would build all controllers of that version
-test-release-older.release: tools
-	FEDTRAIN_KUBERNETES=1.32 $(TEST_RELEASE) -n 2 -m "apiserver and release" tests/api $(OF_KUBERNETES) \
+test-weekly-older.release: tools
+	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 2 -m "apiserver and release" tests/api $(OF_KUBERNETES) \
 		--ignore=tests/api/test_random_trainings_finish.py
 # Tests with an API server and gang scheduling, on the newest Kubernetes.
-test-release-newer: $(addprefix test-release-newer.,helm gang usual release)
-test-release-newer.helm: tools
+test-weekly-newer: $(addprefix test-weekly-newer.,helm gang usual release)
+test-weekly-newer.helm: tools
 	FEDTRAIN_KUBERNETES=1.37 $(PYTHON) -m devcluster binary helm # or the tests of the chart are skipped
-test-release-newer.gang: tools
-	FEDTRAIN_KUBERNETES=1.37 $(TEST_RELEASE) -n 0 $(GANG)
-test-release-newer.usual: tools
-	FEDTRAIN_KUBERNETES=1.37 $(TEST_RELEASE) -n 3 -m "apiserver and not cluster and not release"
-test-release-newer.release: tools
-	FEDTRAIN_KUBERNETES=1.37 $(TEST_RELEASE) -n 2 -m "apiserver and release and not cluster" tests/api \
+test-weekly-newer.gang: tools
+	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 0 $(GANG)
+test-weekly-newer.usual: tools
+	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 3 -m "apiserver and not cluster and not release"
+test-weekly-newer.release: tools
+	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 2 -m "apiserver and release and not cluster" tests/api \
 		tests/chart $(OF_KUBERNETES)
 
 MINUTES ?= 60
@@ -352,8 +390,7 @@ IS_TESTED = $(and $(CLEAN_COMMIT),$(filter $(CLEAN_COMMIT),$(TESTED)))
 .PHONY: release
 release: ## Run test-release, unless this commit has passed it, and build: make release TAG=v1.2.3
 	$(RUN) python -m release.changelog --released "$$TAG" > /dev/null
-	$(RUN) python -m release.chart $(REGISTRY) # refuses a wrong REGISTRY before hours of tests
-	$(if $(IS_TESTED),,$(FIND_OTHER_RECORDS) -delete)
+	$(RUN) python -m release.chart $(REGISTRY) # refuses a wrong REGISTRY before the long tests
 	$(if $(IS_TESTED),@echo "$(TESTED) has passed test-release",$(MAKE) test-release PART=)
 	rm -rf dist
 	$(MAKE) wheel sbom chart

@@ -21,7 +21,7 @@ import pytest
 pytest.register_assert_rewrite("tests.support", "benchmarks.harness")
 
 from devcluster import ports, simulated_gpu  # noqa: E402
-from tests.support import order, resume, selection, skips  # noqa: E402
+from tests.support import order, selection, skips  # noqa: E402
 from tests.support.kubectl import Kubectl, installed  # noqa: E402
 
 if TYPE_CHECKING:
@@ -45,16 +45,12 @@ hypothesis.settings.load_profile("fixed")
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--strict-skips", action="store_true", help="fail on an unexpected skip")
     parser.addoption("--fork", action="store_true", help="on Linux, fork fedtrain's programs")
-    text = "print failures at once, and skip the files that FOLDER records as passed"
-    parser.addoption("--resume", metavar="FOLDER", type=pathlib.Path, help=text)
     parser.addoption("--slowest-files", metavar="N", type=int, help="list the N slowest files")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--strict-skips"):
         config.pluginmanager.register(skips)
-    if folder := config.getoption("--resume"):
-        config.pluginmanager.register(resume.Resume(config, folder))
     if count := config.getoption("--slowest-files"):
         config.pluginmanager.register(order.SlowestFiles(count))
     undo_ignored_signals()

@@ -8,7 +8,7 @@ env:
   REGISTRY: ghcr.io/${{ github.repository }}
   SOURCE: ${{ github.server_url }}/${{ github.repository }}
 jobs:
-  test: # in parallel jobs, because one job would exceed its time limit
+  test:
     uses: ./.github/workflows/test-release.yaml
     permissions: {contents: read}
   images:

@@ -1,22 +1,19 @@
-# `make test-release`, which takes hours, as one job for each part. Each job ends within about an hour
-# on two cores, once its tools are built. release.yaml requires all of them.
+# The gate of a release, `make test-release`, as one job for each part. release.yaml requires all of them.
 name: test-release
 on:
-  schedule: [{cron: "17 1 * * 0"}] # new versions of dependencies appear without any commit
   workflow_dispatch:
   workflow_call:
 permissions: {contents: read}
 jobs:
-  test: # these parts start no pods, and need Debian's packages, such as User-Mode Linux
+  test: # these parts start no pods, and need Debian's packages
     strategy:
       fail-fast: false
-      matrix: {part: [tests, lowest, newest, older, newer]}
+      matrix: {part: [tests, gpu, newest]}
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
       image: python:3.11-bookworm
-      # --init reaps orphans, and User-Mode Linux executes from its memory in /dev/shm.
-      options: --privileged --init --tmpfs /dev/shm:exec
+      options: --privileged --init --tmpfs /dev/shm:exec # --init reaps orphans
       volumes: [/var/lib/containers] # buildah's overlays cannot be on Docker's
     env: # the checkout belongs to another user than the container's, so git would refuse it
       GIT_CONFIG_COUNT: "1"

@@ -50,7 +50,7 @@ async def served(harness: ControllerHarness) -> bool:
 @pytest.fixture
 def podgroups(served: bool) -> None:
     if not served:
-        pytest.skip("this Kubernetes has no PodGroups; run `make test-release PART=newer`")
+        pytest.skip("this Kubernetes has no PodGroups; run `make test-weekly PART=newer`")
 
 
 async def groups(harness: ControllerHarness) -> dict[str, dict]:

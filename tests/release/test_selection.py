@@ -43,13 +43,14 @@ def list_steps(*words: str) -> list[list[str]]:
 
 def is_selected(step: list[str], place: str, file: Path, marks: set[str]) -> bool:
     """Whether a step would run a test of `file` if that were in the folder or file `place`."""
-    expression = step[step.index("-m") + 1]
-    places = [word for word in step if word.startswith("tests/")] or [place]
+    expression = step[step.index("-m") + 1] if "-m" in step else ""
+    named = [word for word in step if word.startswith("tests/")] or ["tests"]
+    ignored = [word.removeprefix("--ignore=") for word in step if word.startswith("--ignore=")]
     return (
-        place in places
-        and f"--ignore={place}" not in step
-        and not selection.is_left_out(file, expression)
+        any(Path(place).is_relative_to(one) for one in named)
+        and not any(Path(place).is_relative_to(one) for one in ignored)
         and selection.is_selected(expression, marks)
+        and not selection.is_left_out(file, expression)
     )
 
 
@@ -65,19 +66,42 @@ QUICK_TARGETS = {
 @pytest.mark.parametrize("place", QUICK_TARGETS)
 def test_the_tiers_add_up_to_all_tests(place: str, tmp_path: Path) -> None:
     tiers = {target: list_steps(target) for target in TARGETS}
-    release = list_steps("test-release-tests", "test-release-cluster")
     for number, marks in enumerate([*KINDS, *(kind | {"release"} for kind in KINDS)]):
         file = tmp_path / f"test_{number}.py"
         file.write_text(f"pytestmark = [{', '.join(f'pytest.mark.{m}' for m in sorted(marks))}]")
         runs = [t for t in tiers for step in tiers[t] if is_selected(step, place, file, marks)]
         if "release" in marks:
             assert runs == [], marks
-            assert any(is_selected(step, place, file, marks) for step in release), marks
         elif marks <= {"thorough", "processes", "smoke"}:
             is_slow = marks and "smoke" not in marks
             assert runs == ["test-slow" if is_slow else QUICK_TARGETS[place]], marks
         else:
             assert runs == ["test-cluster"], marks
+
+
+PARTS = [
+    *(f"test-release-{name}" for name in ("tests", "gpu", "cluster")),
+    *(f"test-weekly-{name}" for name in ("shares", "strategies", "tools", "cluster", "newer.gang")),
+]
+"""The other parts repeat tests with other versions of the dependencies or of Kubernetes."""
+
+
+def test_exactly_one_step_runs_the_release_tests_of_each_file() -> None:
+    steps = list_steps(*PARTS)
+    for file in sorted((ROOT / "tests").rglob("test_*.py")):
+        place = str(file.relative_to(ROOT))
+        visible, common = selection.find_visible_marks(file), selection.find_common_marks(file)
+        needs = [set(), *({need} for need in visible & {"cluster", "gpu"})]
+        for need in needs:
+            marks = {"release", *need, *common}
+            runs = [step for step in steps if is_selected(step, place, file, marks)]
+            assert len(runs) == 1, (place, marks)
+
+
+def test_every_place_that_a_step_names_exists() -> None:
+    for step in list_steps("test-release", "test-weekly"):
+        for place in re.findall(r"tests/\S+", " ".join(step)):
+            assert list(ROOT.glob(place)), place
 
 
 def test_make_test_installs_no_tools() -> None:
@@ -98,14 +122,29 @@ def test_the_last_line_of_make_test_names_the_wider_commands() -> None:
 
 
 def test_every_step_of_continuous_integration_is_strict_about_skips() -> None:
-    steps = list_steps("CI=true", *TARGETS, "test-release")
+    steps = list_steps("CI=true", *TARGETS, "test-release", "test-weekly")
     assert {"--strict-skips" in step for step in steps} == {True}
 
 
-def test_every_step_of_the_release_tests_resumes_and_starts_real_interpreters() -> None:
-    for step in list_steps("test-release"):
-        assert "--fork" not in step
-        assert any(word.startswith("--resume=") for word in step)
+STARTING = ["tests/cli", "tests/docs"]
+
+
+@pytest.mark.parametrize("place", [*STARTING, "tests/sites", "tests/hub"])
+def test_the_gate_forks_programs_unless_their_start_is_the_subject(place, tmp_path) -> None:
+    file, marks = tmp_path / "test_a.py", {"release", "processes"}
+    file.write_text("pytest.mark.processes")
+    steps = list_steps("test-release")
+    (step,) = [step for step in steps if is_selected(step, place, file, marks)]
+    assert ("--fork" not in step) == (place in STARTING)
+
+
+@pytest.mark.parametrize("place", [*STARTING, "tests/recipes/test_smoke.py"])
+def test_the_gate_starts_the_programs_of_ci_in_real_interpreters(place, tmp_path) -> None:
+    file = tmp_path / "test_a.py"
+    file.write_text("pytest.mark.processes pytest.mark.smoke")
+    marks = {"processes"} if place in STARTING else {"processes", "smoke"}
+    steps = [step for step in list_steps("test-release") if "--fork" not in step]
+    assert any(is_selected(step, place, file, marks) for step in steps)
 
 
 @pytest.mark.parametrize("failing", ["", *TARGETS])
@@ -180,53 +219,6 @@ def test_a_promise_cannot_leave_continuous_integration(tmp_path: Path) -> None:
     assert "1 passed, 1 deselected, 2 errors" in said
     assert "test_moved tests a promise" in said
     assert "test_whole tests a promise" in said
-
-
-INTERRUPTED = """
-import os
-def test_first(): pass
-def test_second():
-    if "INTERRUPT" in os.environ: os._exit(1)
-"""
-
-
-@pytest.mark.processes
-def test_release_tests_print_a_failure_at_once_and_resume(tmp_path: Path, monkeypatch) -> None:
-    (tmp_path / ".gitignore").write_text("__pycache__\n.*_cache\n.hypothesis\n")
-    passing, failing = "def test(): pass", "def test(): assert 6 * 7 == 41"
-
-    def git(*words: str) -> str:
-        command = ["git", "-c", "user.name=test", "-c", "user.email=test@example.org", *words]
-        return subprocess.check_output(command, cwd=tmp_path, text=True).strip()
-
-    def commit() -> None:
-        git("add", ".")
-        git("commit", "--message=Change")
-
-    def run(*options: str, test_a: str = passing) -> str:
-        modules = {"test_a": test_a, "test_b": failing, "test_c": INTERRUPTED}
-        return run_pytest(tmp_path, "--resume=.pytest_cache/passed", *options, **modules)
-
-    git("init")
-    commit()
-    with monkeypatch.context() as patch:
-        patch.setenv("INTERRUPT", "1")
-        assert "assert (6 * 7) == 41" in run()
-    commit()
-    said = run("-n1", "--dist=loadfile")
-    assert "1 failed, 2 passed" in said
-    assert "PASSED test_a.py" not in said
-    assert "1 failed, 1 passed" in run(test_a=f"{passing}  # changed")
-    # The Makefile tells from these names on which commit the files have passed.
-    records = (tmp_path / ".pytest_cache/passed").glob("*/*")
-    assert {one.name: one.read_text().count("\n") for one in records} == {
-        "uncommitted": 2,
-        git("rev-parse", "HEAD"): 1,
-    }
-    # pytest never offers to ignore a file that the command line names.
-    named = ("--keep-duplicates", "test_a.py")
-    assert "PASSED test_a.py" in run(*named)
-    assert "PASSED test_a.py" not in run(*named)
 
 
 SIGNALS = """

@@ -9,18 +9,16 @@ import pytest
 
 from tests.support.kubectl import ROOT
 
-PARTS = ["tests", "cluster", "lowest", "newest", "older", "newer"]
+PARTS = ["tests", "gpu", "newest", "cluster"]
 
-# Later rules replace the recipes that take hours, and leave those that decide what runs. A part
-# stands for one test file, which it records and leaves out as `pytest --resume` does.
+# Later rules replace the recipes that take long, and leave those that decide what runs.
 QUICK_RULES = f"""
 RUN = true
 PYTHON = true
 PYTEST = true
-RECORD = $(PASSED_FOLDER)/$@/selection
+TEST_GPU = true
 {" ".join(f"test-release-{part}" for part in PARTS)}:
-\t@if ! grep -qrs file $(RECORD); then echo ran $@; test $@ != "$$FAILING" && \\
-\tmkdir -p $(RECORD) && echo file > $(RECORD)/$(or $(CLEAN_COMMIT),uncommitted); fi
+\t@echo ran $@; test $@ != "$$FAILING"
 wheel sbom chart:
 \t@echo ran $@; mkdir -p dist
 tools proxies $(KERNEL):
@@ -64,8 +62,8 @@ class Checkout:
 
 
 BUILD = ["wheel", "sbom", "chart", "wheel"]
-STEPS = 14
-"""The runs of pytest in all parts together."""
+STEPS = 6
+"""The runs of pytest in the parts that have several."""
 
 
 @pytest.fixture
@@ -82,8 +80,7 @@ def test_a_release_tests_each_commit_once(checkout: Checkout) -> None:
 
 
 def test_nothing_is_built_after_a_failed_part(checkout: Checkout) -> None:
-    assert checkout.make("release", "FAILING=test-release-newer", code=2) == PARTS
-    assert checkout.make("release", "FAILING=test-release-newer", code=2) == ["newer"]
+    assert checkout.make("release", "FAILING=test-release-gpu", code=2) == PARTS
 
 
 def test_a_failed_step_fails_the_target_after_the_others_have_run(checkout) -> None:
@@ -105,32 +102,15 @@ def test_a_failed_step_fails_the_target_after_the_others_have_run(checkout) -> N
         assert not tested.exists()
 
 
-@pytest.fixture
-def fixed(checkout: Checkout) -> Checkout:
-    """A checkout in which the last part has failed, with a new commit since."""
-    checkout.make("test-release", "FAILING=test-release-newer", code=2)
-    checkout.commit()
-    return checkout
-
-
-def test_files_stay_passed_after_a_commit_but_do_not_make_it_tested(fixed: Checkout) -> None:
-    assert fixed.make("test-release") == ["newer"]
-    assert fixed.make("release") == PARTS + BUILD
-
-
-def test_a_release_runs_the_files_that_passed_on_another_commit(fixed: Checkout) -> None:
-    assert fixed.make("release") == PARTS + BUILD
-
-
-def test_a_fresh_run_begins_with_no_passed_files(fixed: Checkout) -> None:
-    assert fixed.make("test-release", "FRESH=1", "PART=older") == ["older"]
-    assert fixed.make("test-release", "FRESH=1") == PARTS
-    assert fixed.make("release") == BUILD
-
-
 def test_one_part_does_not_stand_for_all(checkout: Checkout) -> None:
-    assert checkout.make("test-release", "PART=older") == ["older"]
-    assert checkout.make("release", "PART=older") == PARTS + BUILD
+    assert checkout.make("test-release", "PART=gpu") == ["gpu"]
+    assert checkout.make("release", "PART=gpu") == PARTS + BUILD
+
+
+def test_a_part_of_the_other_target_is_refused(checkout: Checkout) -> None:
+    checkout.make("test-release")
+    assert checkout.make("test-release", "PART=older", code=2) == []
+    assert checkout.make("release") == BUILD
 
 
 def test_changes_that_are_not_committed_never_count_as_tested(checkout: Checkout) -> None:

@@ -57,11 +57,16 @@ def test_every_job_that_runs_tests_fetches_the_released_versions() -> None:
         assert checkout["with"]["fetch-depth"] == 0
 
 
-def test_a_release_waits_for_every_part_of_test_release_and_repeats_none() -> None:
-    (_, job), (_, cluster) = jobs(ROOT / ".github/workflows/test-release.yaml")
-    (parts,) = re.findall(r"^RELEASE_PARTS = (.+)$", (ROOT / "Makefile").read_text(), re.M)
+@pytest.mark.parametrize("tier", ["release", "weekly"])
+def test_a_workflow_runs_every_part_of_its_target(tier: str) -> None:
+    (_, job), (_, cluster) = jobs(ROOT / f".github/workflows/test-{tier}.yaml")
+    (parts,) = re.findall(rf"^{tier.upper()}_PARTS = (.+)$", (ROOT / "Makefile").read_text(), re.M)
     assert {*job["strategy"]["matrix"]["part"], "cluster"} == set(parts.split())
-    assert cluster["steps"][-1]["run"].endswith("make test-release PART=cluster")
+    assert job["steps"][-1]["run"] == f'make test-{tier} PART="$PART"'
+    assert cluster["steps"][-1]["run"].endswith(f"make test-{tier} PART=cluster")
+
+
+def test_a_release_waits_for_test_release_and_does_not_repeat_it() -> None:
     found = yaml.safe_load((ROOT / ".github/workflows/release.yaml").read_text())["jobs"]
     assert found["test"]["uses"] == "./.github/workflows/test-release.yaml"
     assert found["images"]["needs"] == "test"
@@ -103,7 +108,7 @@ def test_a_job_types_the_readmes_commands_for_kind() -> None:
 def test_clusters_start_as_root_on_the_runner_itself() -> None:
     every = [job for path in WORKFLOWS for _, job in jobs(path)]
     starting = [job for job in every if job["steps"][-1].get("run", "").endswith("cluster")]
-    assert len(starting) == 2
+    assert len(starting) == 3
     for job in starting:
         assert "container" not in job
         assert job["steps"][-1]["run"].startswith(".ci/as-root ")

@@ -89,7 +89,7 @@ async def test_the_api_server_takes_the_pods_but_ipc_lock_only_in_a_privileged_n
 
 @pytest.mark.apiserver
 async def test_a_job_keeps_its_resource_claims_or_is_refused(transport):
-    """Before Kubernetes 1.34, which `make test-release` covers, the API server drops them."""
+    """Before Kubernetes 1.34, which `make test-weekly` covers, the API server drops them."""
     await transport.request("POST", "/api/v1/namespaces", {"metadata": {"name": "fast-claims"}})
     job, path = build_jobs(**FAST)[Role.TRAIN], "/apis/batch/v1/namespaces/fast-claims/jobs"
     job["metadata"] |= {"namespace": "fast-claims", "ownerReferences": []}

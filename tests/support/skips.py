@@ -9,7 +9,7 @@ from typing import TypeVar
 import pytest
 
 EXPECTED = {
-    "this Kubernetes has no PodGroups": "`make test-release PART=newer` has them",
+    "this Kubernetes has no PodGroups": "`make test-weekly PART=newer` has them",
     "this Kubernetes has PodGroups": "the test is for the versions without them",
     "micromamba is not installed": "it is optional, because Go can compile Kubernetes instead",
     "systemd is not installed": "`make tools` does not add an init system to a container",

@@ -1,4 +1,4 @@
-"""Marks tests that `.ci/run` leaves out and `make test-release` runs.
+"""Marks tests that `.ci/run` leaves to `make test-release` or `make test-weekly`.
 
 `for_release` marks a test that takes long. `crossed` and `some` mark the combinations that
 `.ci/run` leaves out, the same combinations in every run.
