@@ -6,6 +6,7 @@ import subprocess
 from functools import partial
 from itertools import count, islice
 
+import numpy as np
 import pytest
 import torch
 from torch.optim import lr_scheduler
@@ -332,6 +333,12 @@ def test_a_function_that_torch_no_longer_has_is_not_observed(capsys):
 @pytest.mark.parametrize("other", [{}, {"loss": 0}, {"loss": 1.001}, {"loss": 1, "glossary": 5}])
 def test_placeholders_rounding_and_other_metrics_are_no_disagreement(other):
     assert not agreement.has_other_scores([{"loss": 1, "glossary": 1}, other])
+
+
+@pytest.mark.parametrize("rank", [None, 0, 1, 2, 3])
+def test_other_weights_are_noticed_at_any_rank(rank):
+    samples = [{"w": np.full(4, 2.0 if number == rank else 1.0)} for number in range(4)]
+    assert agreement.has_other_weights(samples) == (rank is not None)
 
 
 @for_release

@@ -21,9 +21,12 @@ from fedtrain.contract import RECIPE_FILE, RECIPE_OPTIONS, TRIAL_DATA_FILE, TRIA
 from fedtrain.errors import DataError
 from fedtrain.recipes import legacy
 from fedtrain.recipes.data import DataOptions
+from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.record_types import DamagedRecord
 from fedtrain.recipes.prediction.predictor import Predictor
 from fedtrain.recipes.splitting.readers import open_reader
 from tests.support.privacy.hospital import BUDGET
+from tests.support.recipes.parts import read_file
 from tests.support.recipes.prediction import publish
 from tests.support.recipes.record_files import write_records as write
 from tests.support.recipes.records import decode, load, make_tokenizer
@@ -197,6 +200,18 @@ def test_with_a_budget_only_the_owner_hears_of_a_field_that_no_record_has(
     assert "allergy" not in "".join(capfd.readouterr())
     (local,) = site.federation.scratch.rglob("data.log")
     assert "no record has the field {allergy}" in local.read_text()
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("place", [0, 1, 2])
+def test_with_a_budget_a_damaged_record_does_not_hide_a_field_that_no_record_has(tmp_path, place):
+    records = [{"a": "w5"}, {"a": "w6"}]
+    records.insert(place, "not an object")
+    (path := tmp_path / "a.json").write_text(json.dumps(records))
+    columns, notes = Columns({}, [(("text",), ())], templates={"text": "{a} {allergy}"}), []
+    found = list(read_file(tmp_path, path.name, columns, notes, private=True))
+    assert isinstance(found[place].values, DamagedRecord)
+    assert "no record has the field {allergy}" in "".join(notes)
 
 
 @pytest.mark.parametrize("templates", [{}, {"text": "```'{text}\"\\\n{{{b}}}{c}{d}"}])
