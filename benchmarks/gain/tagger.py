@@ -35,7 +35,7 @@ def write_data(source: Path, work: Path) -> None:
 
 def train(work: Path, weight: str) -> dict[str, float]:
     """Each member's F1 on its own test sentences."""
-    spec = choose_tuning(_RECIPE, list(SIZES.values()), 1, None)
+    spec = choose_tuning(_RECIPE, list(SIZES.values()), None)
     files = {"files": ["train.conll"], "testFiles": ["test.conll"]}
     spec["recipe"] |= {"name": _RECIPE, "labels": ["Disease"], "data": files}
     spec["evaluation"] |= {"by": "Participants", "baselines": ["Initial"]}

@@ -26,11 +26,12 @@ PROTECTIONS = {  # the flags, and the noise and key holders that they ask for
     "chosen": ((*THREE, *BUDGET, SEALED[0], "--colluders=2"), "Shared", ["south", "west"]),
     "sealed": ((*THREE, *SEALED), None, ["south", "west"]),
 }
+FINE_TUNING = "  personalization: {fineTune: {parameters: {epochs: 2, schedule: Linear}}}\n"
 
 
 def write_source(folder, source):
     if source == "README":
-        return a_manifest(folder, next(blocks(ROOT / "README.md", "yaml"))[1])
+        return a_manifest(folder, next(blocks(ROOT / "README.md", "yaml"))[1] + FINE_TUNING)
     return a_project(folder, None, source, tests=40)  # enough for the check of memorization
 
 
@@ -116,7 +117,11 @@ def test_the_tutorial_gets_a_short_summary_and_the_address_that_it_uses(tmp_path
     at = next(index for index, command in enumerate(typed) if "site invite" in command)
     _, printed = chain(a_project(tmp_path, None), *shlex.split(typed[at])[3:])
     summary = printed.partition("\n\n")[0].splitlines()
-    assert len(summary) <= 10
+    sections = "rounds recipe strategy quorum evaluation keep participants exchange privacy"
+    changed = [line.partition(":")[0] for line in summary[1:-1]]
+    assert changed == [f"  spec.{name}" for name in sections.split()], (
+        "a line for each, and no more"
+    )
     assert "  spec.participants: now north, south, west" in summary
     assert "  spec.strategy: name FedProx → FedAdam; removed mu" in summary
     assert all("--listen 127.0.0.1:8443" in text for text in (printed, typed[at + 1]))

@@ -7,7 +7,7 @@ from fedoperator.cli.commands.init.tuning import choose_check, choose_tuning
 
 def count_seen(recipe, records):
     """How many records the largest participant trains on in all rounds, counting repeated ones."""
-    spec = choose_tuning(recipe, records, 2, None)
+    spec = choose_tuning(recipe, records, None)
     own = spec["recipe"]
     assert ("steps" in own) != ("epochs" in own)
     if "epochs" in own:

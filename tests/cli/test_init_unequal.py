@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
+import yaml
 
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli import main
@@ -80,3 +81,63 @@ def test_a_later_budget_takes_the_equal_weights_away(init, sites):
     assert main.main(["site", "invite", *sites, *flags, "--to=federation.yaml"]) == 0
     assert "weight" not in manifest.load("federation.yaml").training["spec"]
     assert main.main(["validate", "federation.yaml"]) == 0
+
+
+def write_labeled(large, small):
+    for name, count in {"large": large, "small": small}.items():
+        rows = (
+            {"prompt": f"What is case {n} of {name}?", "completion": ("mild", "severe")[n % 2]}
+            for n in range(count)
+        )
+        Path(f"{name}.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    return "large.jsonl", "small.jsonl"
+
+
+@pytest.mark.parametrize("flags", [[], ["--epochs=4"], ["--rounds=20"]])
+def test_unequal_participants_whose_answers_are_labels_get_one_model(init, flags):
+    printed = init(*write_labeled(100, 10), *flags)
+    spec = TrainingSpec.model_validate(read_spec())
+    assert (spec.rounds, spec.recipe.epochs, spec.weight.by) == (20, 0.2, "Uniform")
+    assert (spec.recipe.learning_rate, spec.recipe.schedule) == (0.004, "Linear")
+    assert spec.fine_tune is None
+    assert manifest.list_spec_warnings(spec) == []
+    assert "--adapted" not in printed
+    assert "warning" not in printed
+
+
+@pytest.mark.parametrize(
+    ("large", "flags"),
+    [
+        (20, []),  # of similar size
+        (1990, []),  # a brief trial
+        (100, ["--epochs=1"]),
+        (100, ["--epochs=2"]),
+        (100, ["--rounds=8"]),
+        (100, ["--steps=2"]),
+        (100, ["--epsilon=3", "--one-record-per-person", "--participants=3"]),
+        (100, ["--model=Qwen/Qwen2.5-0.5B-Instruct"]),
+        (100, ["--model=of/unknown-width"]),
+    ],
+)
+def test_labels_change_no_training_for_which_one_model_is_unproven(init, large, flags):
+    def read_settings(files, folder):
+        init(*files, *flags, f"--out={folder}")
+        spec = yaml.safe_load(Path(folder, "federation.yaml").read_bytes())["spec"]
+        own = [spec["recipe"].get(name) for name in ("epochs", "learningRate", "schedule")]
+        return spec["rounds"], spec.get("personalization"), own
+
+    labeled = read_settings(write_labeled(large, 10), "labeled")
+    assert labeled == read_settings(write_files(large, 10), "free")
+
+
+@pytest.mark.parametrize(
+    ("sites", "rounds"), [(["north", "south"], 10), (["north", "south", "west"], 60)]
+)
+def test_a_later_budget_takes_the_settings_for_one_model_away(init, sites, rounds):
+    init(*write_labeled(100, 10))
+    flags = ["--url=https://fed.example.org", "--epsilon=3", "--one-record-per-person"]
+    assert main.main(["site", "invite", *sites, *flags, "--to=federation.yaml"]) == 0
+    spec = manifest.load_valid("federation.yaml").training["spec"]
+    assert spec["rounds"] == spec["evaluation"]["every"] == rounds
+    assert spec["recipe"]["learningRate"] == 0.002
+    assert "schedule" not in spec["recipe"]

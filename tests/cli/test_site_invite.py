@@ -99,6 +99,7 @@ def test_a_manifest_with_a_budget_needs_no_scratch_volumes_for_its_sites(tmp_pat
     file, budget = a_project(tmp_path, None), {"budget": {"epsilon": 2, "delta": 1e-6}}
     with manifest.edit(file) as found:
         found.training["spec"]["privacy"] = budget
+        del found.training["spec"]["keep"]  # which ranks scores that now stay at the sites
     assert len(invite(file, *sites, URL, "--person=mrn")) == len(sites)
     assert manifest.load_valid(str(file)).training["spec"]["privacy"] == budget
 

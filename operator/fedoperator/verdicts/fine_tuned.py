@@ -10,6 +10,8 @@ from fedoperator.verdicts.measured import Measured, count_records
 from fedtrain.contract import drop_memorization
 
 COLUMN = "adapted"
+MAY_FORGET = "A fine-tuned model may have forgotten the other participants' cases."
+"""Every view that offers such a model says this, because its own scores cannot show it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

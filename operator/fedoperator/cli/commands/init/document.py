@@ -15,6 +15,7 @@ import yaml
 from fedoperator.api import API_VERSION
 from fedoperator.api.base import NAME_LIMIT
 from fedoperator.api.training import KIND
+from fedoperator.cli.commands.init import one_model
 from fedoperator.cli.commands.init.memory import (
     ASSUMED_SIZE,
     Memory,
@@ -29,16 +30,18 @@ from fedoperator.cli.commands.init.tuning import (
     choose_balance,
     choose_check,
     choose_curve,
+    choose_head_rate,
     choose_lora_rate,
     choose_rounds,
     choose_tagger_rate,
     choose_tuning,
+    has_full_length,
     limit_epochs,
 )
 from fedoperator.common import escape
 from fedoperator.local.project_folders import ANNOTATION
 from fedtrain.common import limits
-from fedtrain.contract import RECIPES, splitting
+from fedtrain.contract import MOST_EPOCHS, RECIPES, splitting
 from fedtrain.contract.splitting import BYTES_PER_TOKEN, Preview, SplitResult
 
 ENCODERS = {
@@ -191,14 +194,49 @@ def _read_config(model: str, preview: Preview | None) -> Mapping[str, Any]:
 def _tune(
     options: argparse.Namespace, result: SplitResult, preview: Preview | None
 ) -> dict[str, Any]:
-    generates = RECIPES[result.recipe].generates
+    info = RECIPES[result.recipe]
     records = count_records(result, preview)
-    tuning = choose_tuning(result.recipe, records, len(result.labels), options.epsilon)
+    width = _find_width(options, result, preview)
+    tuning = choose_tuning(result.recipe, records, options.epsilon)
+    is_one_model = one_model.is_suitable(options, result, width)
+    if is_one_model:
+        tuning = _set_rounds(tuning, one_model.ROUNDS)
+        tuning["recipe"]["epochs"] = MOST_EPOCHS / one_model.ROUNDS
+    else:
+        tuning = _set_length(tuning, options, result, records)
+    if options.epsilon is None:
+        tests = [share.test for share in result.shares]
+        tuning = _merge(tuning, choose_check(result.recipe, tests, tuning["rounds"]))
+        curve = choose_curve(result.recipe, tuning["rounds"], multi_label=result.multi_label)
+        tuning = _merge(tuning, curve)
+        if epochs := tuning["recipe"].get("epochs"):
+            tuning |= choose_balance(result.recipe, records, epochs * tuning["rounds"])
+        if result.has_label_answers:  # chrF would favor a model that gives the longer labels.
+            tuning = _merge(tuning, {"keep": {"metric": "accuracy"}})
+        if info.has_tags:
+            tuning["recipe"]["learningRate"] = choose_tagger_rate(result.recipe, width)
+        has_one_label = "freezeBase" in info.settings and not result.multi_label
+        if has_one_label and has_full_length(tuning, records):
+            tuning["recipe"]["learningRate"] = choose_head_rate(len(result.labels))
+    if info.generates:
+        tuning = _merge(tuning, {"recipe": _fit_to_model(options, result, preview)})
+        if is_one_model:
+            tuning["recipe"] |= one_model.choose_rate()
+        elif "weight" in tuning and are_unequal(records):
+            tuning["recipe"]["learningRate"] *= UNEQUAL_RATE_FACTOR
+    return tuning
+
+
+def _set_length(
+    tuning: dict[str, Any], options: argparse.Namespace, result: SplitResult, records: list[int]
+) -> dict[str, Any]:
+    """Fit the rounds, and their steps or epochs, to the flags and to the participants' sizes."""
+    generates = RECIPES[result.recipe].generates
     rounds = options.rounds
     if not rounds and generates and options.epsilon is None and not options.steps:
         rounds = choose_rounds(records, tuning["rounds"], tuning["recipe"]["epochs"])
     if rounds:
-        tuning = _merge(tuning, {"rounds": rounds, "evaluation": {"every": rounds}})
+        tuning = _set_rounds(tuning, rounds)
     if options.steps or options.epochs:
         length = {"steps": options.steps}
         if options.epochs:
@@ -211,22 +249,11 @@ def _tune(
         )
     elif generates and _has_alone(options, result):
         tuning["recipe"]["epochs"] = choose_alone_epochs(tuning["rounds"])
-    if options.epsilon is None:
-        tests = [share.test for share in result.shares]
-        tuning = _merge(tuning, choose_check(result.recipe, tests, tuning["rounds"]))
-        tuning = _merge(tuning, choose_curve(result.recipe, tuning["rounds"]))
-        if epochs := tuning["recipe"].get("epochs"):
-            tuning |= choose_balance(result.recipe, records, epochs * tuning["rounds"])
-        if result.has_label_answers:  # chrF would favor a model that gives the longer labels.
-            tuning = _merge(tuning, {"keep": {"metric": "accuracy"}})
-        if RECIPES[result.recipe].has_tags:
-            width = _find_width(options, result, preview)
-            tuning["recipe"]["learningRate"] = choose_tagger_rate(result.recipe, width)
-    if generates:
-        tuning = _merge(tuning, {"recipe": _fit_to_model(options, result, preview)})
-        if "weight" in tuning and are_unequal(records):
-            tuning["recipe"]["learningRate"] *= UNEQUAL_RATE_FACTOR
     return tuning
+
+
+def _set_rounds(tuning: Mapping[str, Any], rounds: int) -> dict[str, Any]:
+    return _merge(tuning, {"rounds": rounds, "evaluation": {"every": rounds}})
 
 
 def _fit_to_model(
@@ -281,7 +308,9 @@ def render(result: SplitResult, choices: Choices) -> str:
         comments["spec.participants"] = (
             "on a cluster, add scratch: {claimName: ...} to each, to keep tokens and checkpoints"
         )
-    if "metric" in spec.get("keep", {}):
+    if "best" in spec.get("keep", {}):
+        comments["spec.keep"] = "the main metric, and the best model by it"
+    elif "metric" in spec.get("keep", {}):
         comments["spec.keep"] = "the main metric, because the answers are labels"
     if "learningRate" in spec.get("strategy", {}):
         comments["spec.strategy"] = "this rate suits only these adapters"

@@ -10,7 +10,7 @@ from fedoperator.cli.commands.init.document import Choices, count_records
 from fedoperator.cli.commands.init.memory import ASSUMED_SIZE, Memory
 from fedoperator.cli.commands.init.tuning import FEWEST_CHECKED
 from fedoperator.common.formatting import align_columns, join_first, pluralize
-from fedoperator.verdicts import guarantee
+from fedoperator.verdicts import fine_tuned, guarantee
 from fedtrain import contract
 from fedtrain.common import limits
 from fedtrain.contract import explain_overlap, splitting
@@ -45,7 +45,8 @@ def describe(
         cause = "its tokenizer can mark entities in Chinese"
     why = "" if choices.is_model_given else f", because {cause} (--model changes it)"
     yield f"The recipe is {result.recipe}, and the model is {choices.model}{why}."
-    if metric := choices.tuning.get("keep", {}).get("metric"):
+    metric = choices.tuning.get("keep", {}).get("metric")
+    if metric and result.has_label_answers:
         yield f"The answers are a few labels, so the main metric is {metric} instead of chrF."
     if preview:
         yield from _describe_preview(result, preview)
@@ -173,8 +174,7 @@ def _describe_fine_tuning(choices: Choices) -> Iterator[str]:
         unit = "epoch" if epochs == 1 else "epochs"
         yield (
             "Their sizes differ widely, so each then fine-tunes the shared model for itself, for "
-            f"{epochs:g} {unit} (spec.personalization). A small participant whose cases are like "
-            "the others' is better off with the shared model."
+            f"{epochs:g} {unit} (spec.personalization). {fine_tuned.MAY_FORGET}"
         )
 
 

@@ -8,7 +8,7 @@ also suit a single participant.
 import decimal
 import math
 import statistics
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from fedoperator.rounds.participants.weight_warning import MAX_RATIO
@@ -18,26 +18,27 @@ _GENERATED_ANSWERS = 100
 """About how many test records SFT answers in an evaluation, at all participants together."""
 FEWEST_CHECKED = 20
 """With fewer test records, the interval of an AUC says almost nothing."""
-_MEASURED_RATE, _MEASURED_WIDTH = 0.001, 576
+_MEASURED_RATE, MEASURED_WIDTH = 0.001, 576
 """The learning rate of LoRA that suits SmolLM2-135M, and that model's hidden size."""
 _TAGGER_RATE, _TAGGER_WIDTH = 0.0004, 384
 """The same for all weights of a tagger, and MiniLM."""
-_UNEQUAL_ROUNDS = 10
+UNEQUAL_ROUNDS = 10
 UNEQUAL_RATE_FACTOR = 2
 """Equal weights dilute a large participant's many steps, and a higher rate makes up for that."""
 _FINE_TUNING_EPOCHS = 2
 _HEAD_EVALUATION_EVERY = 3
+_HEAD_ROUNDS, _HEAD_STEPS = 30, 20
+FULL_HEAD_RATE = 0.01
+_LOWEST_HEAD_RATE = 0.002
+_HEAD_RATE_PER_LABEL = 1 / 8000
 
 
-def choose_tuning(
-    recipe: str, records: Sequence[int], labels: int, epsilon: float | None
-) -> dict[str, Any]:
+def choose_tuning(recipe: str, records: Sequence[int], epsilon: float | None) -> dict[str, Any]:
     """The part of `spec` that says how to train.
 
     Args:
         recipe: The recipe's name.
         records: Each participant's number of training records.
-        labels: The number of labels, on which no setting depends so far.
         epsilon: The budget with shared noise, or None for a training without privacy.
     """
     info = RECIPES[recipe]
@@ -64,17 +65,24 @@ def choose_check(recipe: str, tests: Sequence[int], rounds: int) -> dict[str, An
     }
 
 
-def choose_curve(recipe: str, rounds: int) -> dict[str, Any]:
-    """The part of `spec` that evaluates a frozen head often, since its features are cached."""
+def choose_curve(recipe: str, rounds: int, *, multi_label: bool) -> dict[str, Any]:
+    """The part of `spec` that evaluates a frozen head often, since its features are cached.
+
+    It also keeps the best head. With one label for each record, that is the most accurate one,
+    because the verdict goes by accuracy too.
+    """
     if "freezeBase" not in RECIPES[recipe].settings:
         return {}
-    return {"evaluation": {"every": min(rounds, _HEAD_EVALUATION_EVERY)}}
+    return {
+        "evaluation": {"every": min(rounds, _HEAD_EVALUATION_EVERY)},
+        "keep": {"best": 1, "metric": "macro_f1" if multi_label else "accuracy"},
+    }
 
 
 def choose_rounds(records: Sequence[int], rounds: int, epochs: float) -> int:
     """A language model's `rounds` of `epochs` each, or more for a small participant's sake."""
     is_brief_trial = rounds * epochs < 1
-    return _UNEQUAL_ROUNDS if are_unequal(records) and not is_brief_trial else rounds
+    return UNEQUAL_ROUNDS if are_unequal(records) and not is_brief_trial else rounds
 
 
 def choose_balance(recipe: str, records: Sequence[int], epochs: float) -> dict[str, Any]:
@@ -113,7 +121,19 @@ def choose_lora_rate(recipe: str, width: int | None) -> float:
     usual = RECIPES[recipe].choose_learning_rate(lora=True)
     if width is None:
         return usual
-    return max(usual, min(_MEASURED_RATE, round(_MEASURED_RATE * _MEASURED_WIDTH / width, 4)))
+    return max(usual, min(_MEASURED_RATE, round(_MEASURED_RATE * MEASURED_WIDTH / width, 4)))
+
+
+def choose_head_rate(labels: int) -> float:
+    """A head with few labels gets a lower rate, or it would fit a small table's mistakes too."""
+    return min(FULL_HEAD_RATE, max(_LOWEST_HEAD_RATE, round(labels * _HEAD_RATE_PER_LABEL, 3)))
+
+
+def has_full_length(spec: Mapping[str, Any], records: Sequence[int]) -> bool:
+    """Whether a head takes the usual number of steps or more, as `choose_head_rate` assumes."""
+    recipe = spec["recipe"]
+    steps: float = recipe.get("steps") or recipe["epochs"] * max(records) / recipe["batchSize"]
+    return bool(spec["rounds"] * steps >= _HEAD_ROUNDS * _HEAD_STEPS)
 
 
 def choose_tagger_rate(recipe: str, width: int | None) -> float:
@@ -144,12 +164,12 @@ def _tune_head(records: Sequence[int]) -> dict[str, Any]:
     Adam scales up even the tiny gradients of labels that a participant lacks, which costs a small
     table several points. FedProx's term outweighs those gradients.
     """
-    rounds, batch, fewest_epochs = 30, 64, 5
-    steps = max(20, math.ceil(fewest_epochs * max(records) / (rounds * batch)))
-    recipe = {"freezeBase": True, "steps": steps, "batchSize": batch, "learningRate": 0.01}
+    batch, fewest_epochs = 64, 5
+    steps = max(_HEAD_STEPS, math.ceil(fewest_epochs * max(records) / (_HEAD_ROUNDS * batch)))
+    recipe = {"freezeBase": True, "steps": steps, "batchSize": batch}
     return {
-        "rounds": rounds,
-        "recipe": recipe | {"schedule": "Linear"},
+        "rounds": _HEAD_ROUNDS,
+        "recipe": recipe | {"learningRate": FULL_HEAD_RATE, "schedule": "Linear"},
         "strategy": {"name": "FedProx", "mu": 0.02},
     }
 

@@ -10,8 +10,14 @@ from fedoperator.api.base import NAME_LIMIT
 from fedoperator.api.secagg_rules import MIN_QUORUM
 from fedoperator.api.site import MAX_MEMBERS
 from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS, STRATEGIES
-from fedoperator.cli.commands.init import project
-from fedoperator.cli.commands.init.tuning import choose_alone_epochs, choose_tuning
+from fedoperator.cli.commands.init import one_model, project
+from fedoperator.cli.commands.init.tuning import (
+    FULL_HEAD_RATE,
+    choose_alone_epochs,
+    choose_curve,
+    choose_head_rate,
+    choose_tuning,
+)
 from fedoperator.cli.commands.site.invite import conflicts
 from fedoperator.client import invited_sites, training_reader
 from fedoperator.client.manifest import Manifest
@@ -120,8 +126,19 @@ def _undo_open_tuning(spec: Spec) -> None:
         return
     if spec.get("weight") == {"by": "Uniform"}:  # A small site's update is now the noisiest.
         del spec["weight"]
-    if spec["recipe"].get("freezeBase") and spec.get("evaluation") and "rounds" in spec:
-        spec["evaluation"]["every"] = spec["rounds"]  # The curve's scores now stay at the sites.
+    recipe = spec["recipe"]
+    if one_model.has_rate(recipe):
+        one_model.undo(spec)
+    if not recipe.get("freezeBase"):
+        return
+    if recipe.get("learningRate") == choose_head_rate(len(recipe.get("labels") or ())):
+        recipe["learningRate"] = FULL_HEAD_RATE
+    # The curve's scores now stay at the sites, so they cannot rank the models either.
+    if spec.get("evaluation") and "rounds" in spec:
+        spec["evaluation"]["every"] = spec["rounds"]
+    curve = choose_curve(recipe["name"], 1, multi_label=bool(recipe.get("multiLabel")))
+    if "keep" in spec and spec["keep"] == curve.get("keep"):
+        del spec["keep"]
 
 
 def _set_budget(spec: Spec, epsilon: float) -> None:
@@ -138,7 +155,7 @@ def _set_budget(spec: Spec, epsilon: float) -> None:
     if not keeps_strategy:
         spec["strategy"] = {"name": STRATEGIES[0]}
     if recipe := spec.get("recipe"):  # a round is now one step, so the old settings do not suit
-        tuned = choose_tuning(recipe["name"], [0] * max(1, len(spec["participants"])), 0, epsilon)
+        tuned = choose_tuning(recipe["name"], [0] * max(1, len(spec["participants"])), epsilon)
         own = {key: value for key, value in recipe.items() if key not in LOCAL_SETTINGS}
         spec.pop("adapters", None)
         spec |= {key: tuned[key] for key in ("rounds", "adapters") if key in tuned}
@@ -159,7 +176,7 @@ def _leave_shared_noise(spec: Spec) -> None:
     spec["privacy"] = {"budget": spec["privacy"]["budget"], "noise": "Local"}
     spec.pop("strategy", None)
     if recipe := spec.get("recipe"):
-        tuned = choose_tuning(recipe["name"], [0], 0, None)
+        tuned = choose_tuning(recipe["name"], [0], None)
         spec |= {key: tuned[key] for key in ("rounds", "strategy") if key in tuned}
         if spec.get("evaluation"):
             spec["evaluation"] |= tuned["evaluation"]

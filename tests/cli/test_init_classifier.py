@@ -1,0 +1,57 @@
+"""The rate of `fedtrain init`'s classifier follows its number of labels."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from fedoperator.cli import main
+from fedoperator.client import manifest
+from tests.support.init_command import _in_empty_folder, init, read_spec
+
+__all__ = ["_in_empty_folder", "init"]  # fixtures
+
+
+def write_table(labels, *, is_multi_label=False):
+    rows = [{"text": f"This is case {n}.", "label": f"kind {n % labels}"} for n in range(600)]
+    if is_multi_label:
+        rows = [row | {"label": [row["label"], "urgent"]} for row in rows]
+    Path("cases.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    return "cases.jsonl"
+
+
+@pytest.mark.parametrize(("labels", "rate"), [(3, 0.002), (40, 0.005), (77, 0.01), (100, 0.01)])
+def test_few_labels_get_a_low_rate(init, labels, rate):
+    init(write_table(labels))
+    assert read_spec()["recipe"]["learningRate"] == rate
+
+
+@pytest.mark.parametrize(
+    ("flag", "rate"),
+    [
+        ("--rounds=3", 0.01),
+        ("--steps=2", 0.01),
+        ("--epochs=5", 0.01),
+        ("--rounds=60", 0.002),
+        ("--epochs=300", 0.002),
+    ],
+)
+def test_a_short_training_keeps_the_full_rate(init, flag, rate):
+    init(write_table(3), flag)
+    assert read_spec()["recipe"]["learningRate"] == rate
+
+
+def test_several_labels_for_a_record_keep_the_full_rate(init):
+    init(write_table(3, is_multi_label=True))
+    recipe = read_spec()["recipe"]
+    assert (recipe["multiLabel"], recipe["learningRate"]) == (True, 0.01)
+
+
+@pytest.mark.parametrize(("own_rate", "rate"), [(0.002, 0.01), (0.003, 0.003)])
+def test_a_later_budget_restores_the_full_rate_unless_the_user_chose_one(init, own_rate, rate):
+    init(write_table(3))
+    with manifest.edit(Path("federation.yaml")) as found:
+        found.training["spec"]["recipe"]["learningRate"] = own_rate
+    flags = ["--url=https://fed.example.org", "--epsilon=3", "--one-record-per-person"]
+    assert main.main(["site", "invite", "north", "south", *flags, "--to=federation.yaml"]) == 0
+    assert manifest.load_valid("federation.yaml").training["spec"]["recipe"]["learningRate"] == rate
