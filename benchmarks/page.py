@@ -99,6 +99,12 @@ def compared(title: str, rows: Sequence[Row]) -> str:
     return "\n".join([*lines, *(f"| {' | '.join(row)} |" for row in rows)])
 
 
+def format_table(rows: Sequence[Sequence[str]]) -> str:
+    """A Markdown table whose first row is its heading."""
+    heading, *others = (f"| {' | '.join(row)} |" for row in rows)
+    return "\n".join([heading, "|---" * len(rows[0]) + "|", *others])
+
+
 def write(name: str, paragraphs: Sequence[str]) -> None:
     """Write the results' page to benchmarks/results/ and to standard output."""
     text = "\n\n".join(paragraphs) + "\n"

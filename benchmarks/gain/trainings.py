@@ -35,10 +35,9 @@ class Setting:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Group:
-    """Members, the metric that judges their models, and the folder of their trainings."""
+    """Members, and the folder of their trainings."""
 
     members: Mapping[str, Member]
-    metric: str
     work: Path
 
     def train_together(self, setting: Setting) -> Models:
@@ -67,12 +66,13 @@ class Group:
             setting.recipe["steps"] = FEWEST_STEPS_ALONE // setting.rounds
         out = self._train(setting, {name: member})
         latest_first = [_export_round(out, number) for number in range(setting.rounds, 0, -2)]
-        choose = min if self.metric == "loss" else max
-        return choose(latest_first, key=lambda m: statistics.mean(self.score(m, member.validation)))
+        return min(latest_first, key=lambda m: statistics.mean(self.score(m, member.validation)))
 
-    def score(self, model: Path | None, records: Sequence[Record], metric: str = "") -> list[float]:
+    def score(
+        self, model: Path | None, records: Sequence[Record], metric: str = "loss"
+    ) -> list[float]:
         scores = scoring.score(BASE, model, records, self.work / "scores")
-        return [getattr(one, metric or self.metric) for one in scores]
+        return [getattr(one, metric) for one in scores]
 
     def _train(self, setting: Setting, members: Mapping[str, Member]) -> Path:
         out = self.work / setting.name

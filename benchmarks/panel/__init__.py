@@ -1,0 +1,1 @@
+"""Runs what `fedtrain init` writes on a panel of public tables."""

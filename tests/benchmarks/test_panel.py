@@ -1,0 +1,67 @@
+"""The panel's comparisons are fair, and its language models have the settings of `init`."""
+
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from benchmarks.panel import classifier, language_model, tables, topics
+from benchmarks.panel.tables import Record, Table
+from tests.support.init_command import _in_empty_folder, init, read_spec
+
+__all__ = ["_in_empty_folder", "init"]  # fixtures
+
+TABLE = Table(
+    train=[Record(f"This is case {n}.", f"topic_{n % 25}") for n in range(2500)],
+    test=[Record(f"This is test {n}.", f"topic_{n % 25}") for n in range(100)],
+)
+
+
+@pytest.mark.parametrize("mixes", [topics.OWN_TOPICS, topics.SAME_MIX, topics.THOUSANDS])
+def test_members_get_their_mixes_and_no_record_twice(mixes):
+    deal = topics.deal_topics(TABLE, mixes, 1)
+    for name, records in deal.members.items():
+        counts = Counter(record.label for record in records)
+        assert [counts[topic] for topic in deal.topics] == list(mixes[name])
+    dealt = [record for records in deal.members.values() for record in records]
+    assert len(set(dealt)) == len(dealt)
+    assert {record.label for record in deal.test} == set(deal.topics)
+
+
+def test_a_member_is_scored_on_its_own_mix_and_on_what_it_lacks():
+    accuracies = [1.0, 0.6, 0.2, 0.4]
+    assert topics.score_own_mix(accuracies, [30, 10, 0, 0]) == pytest.approx(0.9)
+    assert topics.score_lacked(accuracies, [30, 10, 0, 0]) == pytest.approx(0.3)
+    assert topics.score_lacked(accuracies, [1, 1, 1, 1]) is None
+
+
+@pytest.mark.parametrize(("name", "wrong"), [("reviews-small", 0), ("reviews-noisy", 60)])
+def test_a_fifth_of_a_noisy_tables_labels_are_wrong(name, wrong):
+    dealt = classifier.deal_records(classifier.ROWS[name], TABLE.train, 1)
+    right = dict(TABLE.train)
+    assert (len(dealt), sum(label != right[text] for text, label, _ in dealt)) == (300, wrong)
+
+
+@pytest.mark.parametrize("name", language_model.ROWS)
+def test_every_way_has_as_many_epochs(name):
+    totals = []
+    for way in language_model.WAYS:
+        spec = language_model.choose_settings(language_model.ROWS[name], way)
+        tuning = spec.get("personalization", {}).get("fineTune", {}).get("parameters", {})
+        totals.append(spec["rounds"] * spec["recipe"]["epochs"] + tuning.get("epochs", 0))
+    assert totals == pytest.approx([totals[0]] * 4)
+
+
+@pytest.mark.parametrize(
+    ("name", "way"), [("clinc", "one"), ("same-mix", "one"), ("thousands", "fine-tuned")]
+)
+def test_init_writes_the_settings_that_were_measured(init, name, way):
+    row = language_model.ROWS[name]
+    members = topics.deal_topics(TABLE, row.mixes, 1).members
+    records = [(*record, member) for member, own in members.items() for record in own]
+    tables.write_csv(Path("train.csv"), ("prompt", "completion", "member"), records)
+    init("train.csv", "--split-by=member", *row.flags)
+    written, measured = read_spec(), language_model.choose_settings(row, way)
+    assert written["rounds"] == measured["rounds"]
+    assert written.get("personalization") == measured.get("personalization")
+    assert measured["recipe"].items() <= written["recipe"].items()
