@@ -129,11 +129,13 @@ def test_the_image_of_the_recipes_has_the_compiled_kernel(node):
 
 
 def shrink_manifest(memory: str) -> dict[str, Any]:
-    """The README's manifest with a tiny model and two rounds, and `memory` in place of GPUs."""
+    """The README's manifest with a tiny model, two rounds, a fine-tuning, and `memory` for GPUs."""
     ((_, text),) = docs.blocks(docs.ROOT / "README.md", "yaml")
     training = yaml.safe_load(text)
     training["spec"]["model"]["base"] = {"claimName": "base"}
     training["spec"]["rounds"] = 2
+    parameters = {"epochs": 2, "schedule": "Linear"}
+    training["spec"]["personalization"] = {"fineTune": {"parameters": parameters}}
     training["spec"]["trainer"]["resources"] = {"requests": {"cpu": "100m", "memory": memory}}
     return training
 

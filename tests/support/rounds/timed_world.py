@@ -21,12 +21,13 @@ from tests.support.rounds.simulator import SimulatedCluster, a_training
 
 MINUTE = timedelta(minutes=1)
 BROKEN_NODE = "gpu-0"
+FINE_TUNING = {"personalization": {"fineTune": {"parameters": {"epochs": 2, "schedule": "Linear"}}}}
 
 
 def a_readme_cluster(**changes: Any) -> SimulatedCluster:
-    """A cluster with the README's manifest, in which `changes` replace fields of the spec."""
+    """A cluster with the README's manifest and a fine-tuning. `changes` replace spec fields."""
     (manifest,) = re.findall(r"```yaml\n(apiVersion.*?)```", (ROOT / "README.md").read_text(), re.S)
-    spec = TrainingSpec.model_validate(yaml.safe_load(manifest)["spec"] | changes)
+    spec = TrainingSpec.model_validate(yaml.safe_load(manifest)["spec"] | FINE_TUNING | changes)
     make = ResidentCluster if spec.pods == "Resident" else SimulatedCluster
     return make(training=a_training().replace(spec=spec))
 
