@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from fedoperator.cli import table
+from fedoperator.cli import model_download, sdk, table
 from fedoperator.cli.main import main
+from fedoperator.cli.model_download import StoredModel
 from fedoperator.notebook import run as notebook
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.tracking import run_data
@@ -32,7 +33,9 @@ def train(out: Path, **spec: Any) -> str:
     cluster = a_cluster(2, **{"evaluation": {}} | spec).settle()
     while tasks := cluster.active_tasks():
         for task in tasks:
-            scores = {"metrics": measure(task.round)} if task.role is Role.EVALUATE else {}
+            scores = {}
+            if task.role is Role.EVALUATE:
+                scores = {"metrics": measure(task.round), "samples": 1000}
             cluster.succeed(task, **scores)
         cluster.settle()
     with (folder := RunDir(out)).lock():
@@ -78,6 +81,17 @@ def test_tables_fit_unless_all_is_asked_for(tmp_path: Path, show, command, round
     assert "--all" in tables
     everything = show(*words, "--all")
     assert all(name.upper() in everything for name in OTHERS)
+
+
+def test_export_names_a_better_round_but_predict_does_not(tmp_path, monkeypatch, capsys) -> None:
+    out = train(tmp_path, rounds=3)
+    monkeypatch.setattr(model_download, "locate_model", lambda *_: StoredModel(folder=out))
+    monkeypatch.setattr(sdk, "run", lambda *_: 1)  # The simulation has written no model.
+    for words, is_named in ((["export", out, "model"], True), (["predict", out, "-"], False)):
+        main(words)
+        said = capsys.readouterr().err
+        assert "using the model of round 3" in said
+        assert ("round 2 was better" in said) == is_named
 
 
 def test_a_fitted_table_loses_no_word(capsys) -> None:

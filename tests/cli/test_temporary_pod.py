@@ -175,7 +175,7 @@ def test_whoever_may_mount_the_scratch_claims_sees_the_private_scores(private: L
         said = private.run(*command, "triage")
         assert row in " ".join(said.split())
         assert "the claim south-scratch is gone" in said
-    hint = said.partition("adapted model of north:")[2].splitlines()[0]
+    hint = said.partition("fine-tuned model of north:")[2].splitlines()[0]
     assert main.main(shlex.split(hint)[1:]) == 0
     assert read_tensors(Path("OUT/model.safetensors"))["w"].tolist() == [7, 7]
 

@@ -58,7 +58,7 @@ def test_a_member_without_a_scratch_claim_gets_its_own_model(tmp_path, monkeypat
     (tmp_path / "notes.yaml").write_text(yaml.safe_dump(manifest))
     claims = [f"--claim={name}={name}" for name in ("base", "north", "south")]
     said = run("run", "notes.yaml", "--out=out", *claims)
-    assert "INITIAL ALONE TOGETHER ADAPTED" in " ".join(said.split())
+    assert "INITIAL ALONE SHARED FINE-TUNED" in " ".join(said.split())
     assert "mean AUC" in " ".join(said.split())
 
     (own,) = (tmp_path / "out/scratch/south").rglob("personal/*")
@@ -66,7 +66,9 @@ def test_a_member_without_a_scratch_claim_gets_its_own_model(tmp_path, monkeypat
     assert f"{loss:.4g}" in run("describe", "out", "--all")
     assert f"{loss:.4g}" in LocalRun(tmp_path / "out")._repr_html_()
 
-    assert "not checked for memorization" in run("export", "out", "own", "--adapted=south")
+    said = run("export", "out", "own", "--adapted=south")
+    assert "not checked for memorization" in said
+    assert "may have forgotten" in said
     exported = safetensors.load_file("own/adapter_model.safetensors")
     np.testing.assert_equal(exported, safetensors.load_file(own / "model.safetensors"))
     card = (tmp_path / "own/README.md").read_text()

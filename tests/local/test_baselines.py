@@ -88,9 +88,9 @@ def test_alone_equals_a_federation_of_one_and_changes_nothing_else(
 
     scores = [f"{a[column]['loss']:.4g}" for column in ("initial", "alone", "together")]
     table, _, verdicts = result.stdout.partition("\nVerdict: ")
-    assert "(significance not tested): loss" in verdicts
+    assert verdicts.count("significance") == 1
     title, headers, first, _ = (line.split() for line in table.splitlines()[-4:])
-    assert (title[0], headers[3:6]) == ("loss", ["INITIAL", "ALONE", "TOGETHER"])
+    assert (title[0], headers[3:6]) == ("loss", ["INITIAL", "ALONE", "SHARED"])
     assert first[:5] == ["a", "30", *scores]
     assert "luck" not in result.stdout.partition("Succeeded")[2]
     assert "initial model: loss=" in result.stdout

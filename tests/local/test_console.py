@@ -157,7 +157,7 @@ def test_the_table_of_all_figures_has_each_model_and_epsilon() -> None:
     found = {"north": measure(0.5, 0.6, 0.8)}
     lines = console.format_figures(a_private_training(), found, "", lambda name, _: name)
     assert [" ".join(line.split()) for line in lines[2:4]] == [
-        "METRIC PARTICIPANT INITIAL ALONE TOGETHER ADAPTED EPSILON",
+        "METRIC PARTICIPANT INITIAL ALONE SHARED FINE-TUNED EPSILON",
         "accuracy north 0.5 0.6 0.8 0.99 2.50",
     ]
 
@@ -167,13 +167,13 @@ def test_a_run_ends_with_one_metric_and_a_verdict() -> None:
     lines = console.format_closing_figures(a_private_training(), found)
     assert [" ".join(line.split()) for line in lines[1:5]] == [
         "accuracy on each participant's own test data:",
-        "PARTICIPANT TEST RECORDS INITIAL ALONE TOGETHER ADAPTED VERDICT",
+        "PARTICIPANT TEST RECORDS INITIAL ALONE SHARED FINE-TUNED VERDICT",
         "north 1,000 0.5 0.6 0.8 0.99 gained",
         "south 1,000 0.4 0.7 0.71 0.99 too close to tell",
     ]
     said = "\n".join(lines)
     assert "Epsilon 2.50 applies only to the shared model" in said
-    assert "ALONE and ADAPTED were trained without noise" in said
+    assert "ALONE and FINE-TUNED were trained without noise" in said
     assert "Verdict: 1 of 2 participants gained\n  all together  gained" in said
     assert "Not included: east" in said
     assert "loss" not in said

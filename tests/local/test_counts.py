@@ -42,9 +42,10 @@ def test_a_thousand_labels_give_exact_totals(federation: Any, pods: str, tmp_pat
     assert (tuned["before"], tuned["after"]) == pytest.approx(
         (together["macro_f1"], after["macro_f1"])
     )
-    shown = f"macro_f1 {together['macro_f1']:.4g} (over all records)"
+    shown = f"accuracy {together['accuracy']:.4g} (over all records)"
     assert result.stdout.count(shown) == 2, "in the round's line, and in the last one"
     assert "loss=2.5 (mean over participants)" in result.stdout
+    assert "fine-tuned by its participants" not in result.stdout, "the table has these scores"
 
     assert main(["export", str(federation.out), str(tmp_path / "model")]) == 0
     card = (tmp_path / "model/README.md").read_text()

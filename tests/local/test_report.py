@@ -127,7 +127,7 @@ def test_pointer_and_keys_tell_exact_figures(reader: Reader, lived: Any) -> None
         page.keyboard.press("Escape")
         assert page.locator("#tip").is_hidden()
         plot.hover(position={"x": 70, "y": 100})
-        assert f"global model: {losses[0]}" in page.locator("#tip").inner_text()
+        assert f"shared model: {losses[0]}" in page.locator("#tip").inner_text()
         plot.click(position={"x": 70, "y": 100})
         assert page.locator("#chosen").input_value() == "1"
     assert reader.complaints == []

@@ -180,7 +180,7 @@ def test_a_baseline_that_cannot_start_blocks_with_a_remedy_that_works():
     assert "remove it from spec.evaluation.baselines" in status.message
     cluster.edit_spec(evaluation={"baselines": ["Initial"]}).settle()
     assert cluster.training.status.phase == "Succeeded"
-    assert baselines_table.tabulate(cluster.training).headers[2:] == ("initial", "together")
+    assert baselines_table.tabulate(cluster.training).headers[2:] == ("initial", "shared")
 
 
 def test_alone_fails_by_name_if_the_status_has_lost_the_initial_model():

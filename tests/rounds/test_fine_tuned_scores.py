@@ -1,5 +1,7 @@
 """Every view shows each participant's fine-tuned scores beside its others."""
 
+import re
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -36,7 +38,7 @@ def fine_tune(failing=(), **spec):
 def read_accuracies(training, records):
     """`together` and `adapted`, by participant."""
     table = baselines_table.tabulate(training, records=records)
-    assert table.headers[-2:] == ("together", "adapted")
+    assert table.headers[-2:] == ("shared", "fine-tuned")
     return {row[1]: row[-2:] for row in table.rows if row[0] == "accuracy"}
 
 
@@ -65,7 +67,7 @@ def test_a_failure_is_explained_and_no_means_of_different_members_are_compared(e
     assert found["south"] == ("0.2", "-")
     assert found["(mean over participants)"][1] == mean
     closing = "\n".join(console.format_closing(training, records))
-    assert "south has no result for adapted: NoEvaluate" in closing
+    assert "south has no result for fine-tuned: NoEvaluate" in closing
 
 
 def test_the_check_of_memorization_is_not_taken_for_one_of_the_fine_tuned_models():
@@ -86,7 +88,7 @@ def test_on_a_cluster_the_model_is_found_on_the_scratch_claim_or_its_absence_is_
     assert locate_adapted(source, "north", None) == StoredModel(
         claim="north-own", root="digits-1a2b3c4d", folder="north/personal/2-1"
     )
-    causes = {"south": "no adapted model", "east": "no scratch claim", "west": "stays at clinic"}
+    causes = {"south": "no fine-tuned model", "east": "no scratch claim", "west": "stays at clinic"}
     for name, cause in causes.items():
         with pytest.raises(UsageError, match=cause):
             locate_adapted(source, name, None)
@@ -95,8 +97,14 @@ def test_on_a_cluster_the_model_is_found_on_the_scratch_claim_or_its_absence_is_
 @pytest.mark.parametrize("evaluation", [{}, {"baselines": ["Initial"]}, BOTH], ids=str)
 def test_every_view_says_who_should_take_its_own_model_and_how(evaluation):
     training, records = fine_tune(["north"], evaluation=evaluation)
-    for view in (console.format_closing, console.format_baselines, gain_answer.render):
+    for view in (
+        console.format_summary,
+        partial(console.format_summary, show_all=True),
+        gain_answer.render,
+    ):
         said = str(view(training, records))
-        assert "south should take its fine-tuned model" in said
+        assert "east should take its fine-tuned model" in said
+        assert re.search("south should take|For south, the two models are too close", said)
         assert "--adapted PARTICIPANT" in said
+        assert "may have forgotten" in said
         assert "north should" not in said

@@ -58,7 +58,7 @@ def test_the_run_reads_what_the_coordinator_never_got(tmp_path, capsys):
     assert main.main(["describe", str(federation.out), "--all"]) == 0
     described = capsys.readouterr().out
     rows = [line.split() for line in described.splitlines()]
-    assert ["METRIC", "PARTICIPANT", "INITIAL", "ALONE", "TOGETHER", "ADAPTED", "EPSILON"] in rows
+    assert ["METRIC", "PARTICIPANT", "INITIAL", "ALONE", "SHARED", "FINE-TUNED", "EPSILON"] in rows
     assert "north  better alone (significance not tested): loss" in described
     assert "better alone (significance not tested): loss" in LocalRun(federation.out)._repr_html_()
     assert "nothing to compare" not in described
@@ -68,7 +68,7 @@ def test_the_run_reads_what_the_coordinator_never_got(tmp_path, capsys):
     assert ["loss", "north", *shown] in [row[:-1] for row in rows]
     assert " ".join(["north 400", *shown, "better alone"]) in " ".join(result.stdout.split())
     assert "applies only to the shared model" in result.stdout
-    assert "south has no result for adapted: ScriptFailed: ValueError: Erika" in result.stdout
+    assert "south has no result for fine-tuned: ScriptFailed: ValueError: Erika" in result.stdout
 
     secrets = ["Erika", *(str(own["loss"])[:7] for own in (north.alone, north.adapted))]
     for path in federation.out.rglob("*"):

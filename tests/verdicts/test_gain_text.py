@@ -53,7 +53,8 @@ def gains(*found, overall=None, unknown=()):
         (gains(FELL_UNTESTED), f"Worse than before training for 1 participant {NOT_TESTED}"),
         (
             gains(FELL_UNTESTED, CLOSE_TO_INITIAL),
-            "Not clearly better than before training for 2 participants",
+            "Not clearly better than before training for 2 participants "
+            "(significance not tested for 1)",
         ),
         (gains(CLOSE, CLOSE_TO_INITIAL), "Too close to tell"),
         (gains(CLOSE, overall=CLOSE), "Too close to tell on 2,000 test records"),

@@ -14,11 +14,11 @@ def score(metric="accuracy", **models):
 @pytest.mark.parametrize(
     ("own", "ending"),
     [
-        (score(alone=0.73, together=0.23, adapted=0.84), "0.84 against 0.23 shared."),
+        (score(alone=0.73, together=0.23, adapted=0.84), "0.84 fine-tuned against 0.23 shared."),
         (score(alone=0.99, together=0.23, adapted=0.84), "training alone scored 0.99."),
-        (score("loss", together=3, adapted=2), "2 against 3 shared (significance not tested)."),
+        (score("loss", together=3, adapted=2), "3 shared (significance not tested)."),
         (score("loss", together=2, adapted=3), ""),
-        (score(together=0.82, adapted=0.84), "(which may be chance)."),
+        (score(together=0.82, adapted=0.84), "tell: accuracy 0.84 fine-tuned against 0.82 shared."),
         (score(together=0.84, adapted=0.84), ""),
         (score(initial=0.85, together=0.82, adapted=0.84), ""),
         (score(initial=0.9, together=0.23, adapted=0.84), ""),
@@ -27,14 +27,24 @@ def score(metric="accuracy", **models):
     ],
 )
 def test_it_must_beat_the_shared_model_and_not_trail_the_initial_one(own, ending):
-    advice = model_choice.advise("south", own, None)
+    advice = model_choice.describe_lead("south", own, None)
     assert bool(advice) == bool(ending)
     assert advice.endswith(ending)
 
 
+def test_a_lead_that_may_be_chance_is_no_reason_to_take_it():
+    advice = model_choice.advise("large", score(together=0.96, adapted=0.98), None)
+    assert "too close to tell" in advice
+    assert "should take" not in advice
+    assert "may have forgotten" in advice
+
+
 def test_many_participants_are_counted():
-    rows = dict.fromkeys("abcdefg", score(together=0.23, adapted=0.84))
-    assert "2 more participants" in model_choice.list_advice(rows, None)[5]
+    rows = dict.fromkeys("abcdef", score(together=0.82, adapted=0.84))
+    rows["g"] = score(together=0.23, adapted=0.84)
+    advice = model_choice.list_advice(rows, None)
+    assert "g should take" in advice[0]
+    assert "2 more participants" in advice[5]
 
 
 def test_a_participant_whose_fine_tuning_did_harm_is_told():

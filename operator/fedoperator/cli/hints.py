@@ -1,14 +1,12 @@
 """Builds the commands that the output suggests, so that they work as they are printed."""
 
 import argparse
-import os
 import shlex
 from collections.abc import Sequence
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
-from fedoperator.client import training_reader
 from fedoperator.rounds.observed import Failure
 
 
@@ -17,18 +15,6 @@ def format_cluster_flags(options: argparse.Namespace) -> str:
     given = {"-n": options.namespace, "--context": options.context}
     given["--kubeconfig"] = options.kubeconfig
     return "".join(f" {flag} {shlex.quote(value)}" for flag, value in given.items() if value)
-
-
-def format_export(training: Training, name: str, flags: str) -> str:
-    """The command that exports the training's model in a form that loads by itself."""
-    spec, is_local = training.spec, training_reader.is_run_dir(name)
-    # `export` would take a folder of the same name for the model.
-    verb = "models push" if not is_local and os.path.isdir(name) else "export"
-    command = f"fedtrain {verb} {shlex.quote(name)} OUT{flags}"
-    command += "" if spec.adapters is None else " --merge"
-    needs_base = spec.adapters is not None or (spec.recipe and spec.recipe.freeze_base)
-    has_folder = spec.model.base is not None and spec.model.hub is None
-    return command + (" --base FOLDER" if is_local and needs_base and has_folder else "")
 
 
 def format_failure_logs(

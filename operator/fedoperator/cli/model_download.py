@@ -104,7 +104,7 @@ def _find_adapted(found: Source, training: Training, owner: Participant, image: 
         for task in record.status.personalization:
             if task.name == name and task.state == "Reported":
                 return f"{parent}/{record.spec.round}-{task.attempt}"
-    raise UsageError(f"--adapted: {name} has no adapted model; see `fedtrain describe`")
+    raise UsageError(f"--adapted: {name} has no fine-tuned model; see `fedtrain describe`")
 
 
 def _check_adapted(folder: Path) -> None:

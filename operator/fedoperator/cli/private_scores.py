@@ -10,6 +10,7 @@ from pathlib import Path
 from fedoperator.api.participant import Participant
 from fedoperator.api.training import Training
 from fedoperator.cli import hints
+from fedoperator.client.export_command import format_export
 from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
@@ -37,13 +38,14 @@ def format_scores(
     cannot see it. It is empty unless the training has succeeded with private scores."""
     if options.no_private_scores or training.without_output().status.phase != "Succeeded":
         return []
+    flags = hints.format_cluster_flags(options)
+    export = format_export(training, options.name, flags)
     if isinstance(found, LocalSource):
-        return console.format_local_figures(training, found.folder, is_short=is_short)
+        return console.format_local_figures(training, found.folder, export, is_short=is_short)
     assert isinstance(found, ClusterSource)
     owners = [one for one in training.spec.participants if one.scratch and one.site is None]
     if not owners or not local_figures.has_figures(training.spec):
         return []
-    flags = hints.format_cluster_flags(options)
     try:
         figures = read_figures(found, training, owners)
     except UsageError as error:
@@ -54,11 +56,10 @@ def format_scores(
             f"Whoever may mount the participants' scratch claims sees them with `{command}`.",
         ]
     if is_short:
-        return console.format_closing_figures(training, figures)
+        return console.format_closing_figures(training, figures, export)
     source = "These metrics never reached the coordinator; they were read from the scratch claims."
-    export = hints.format_export(training, options.name, flags)
     return console.format_figures(
-        training, figures, source, lambda name, _: f"{export} --adapted {name}"
+        training, figures, source, lambda name, _: f"{export} --adapted {name}", export
     )
 
 

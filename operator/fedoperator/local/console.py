@@ -39,14 +39,13 @@ from fedoperator.verdicts import (
     by_label,
     comparison,
     coverage,
+    fine_tuned,
     gain,
     gain_text,
     guarantee,
     main_metric,
     memorization,
-    model_choice,
 )
-from fedoperator.verdicts.fine_tuned import OwnScores
 from fedoperator.verdicts.result import ModelScores, find_headline, find_result
 from fedtrain.contract import (
     ANSWERS_FOLDER,
@@ -56,7 +55,8 @@ from fedtrain.contract import (
     training_folder,
 )
 
-_IN_ROUND_LINE = frozenset({"RoundPublished", "Evaluated", "Succeeded", "Failed"})
+_IN_ROUND_LINE = frozenset({"RoundPublished", "Evaluated", "Personalized", "Succeeded", "Failed"})
+"""The events that a round's line or the closing summary says better."""
 LONGEST_SILENCE = 8.0
 """Seconds without output after which a line says what is going on. Callers tick every second or
 so, which makes a line at least every 10 seconds."""
@@ -288,7 +288,7 @@ def format_round(record: FederatedRound, spec: TrainingSpec) -> str:
     excluded = list(quarantine.list_excluded(record))
     return _join(
         f"round {number}/{spec.rounds}  accepted {len(tasks) - len(missing)}/{len(tasks)}",
-        _format_score(status),
+        _format_score(status, spec),
         f"without {join_first(missing, 5)}" if missing else "",
         _format_unscored(spec, record),
         f"quarantined {join_first(excluded, 5)}" if excluded else "",
@@ -309,22 +309,23 @@ def _format_headline(training: Training) -> str:
     scores = find_headline(training.replace(status=training.status.replace(baselines=None)))
     if scores is None or not scores.metrics:
         return ""
-    totals = _keep_main(Totals.from_scores(scores), training.status.score)
+    totals = _keep_main(Totals.from_scores(scores), training.spec, training.status.score)
     return totals.format(equals="=") + result_text.note_round(training, scores)
 
 
-def _format_score(status: RoundStatus) -> str:
+def _format_score(status: RoundStatus, spec: TrainingSpec) -> str:
     """The round's main metric, or its training loss if it was not evaluated."""
     if status.metrics:
-        return _keep_main(Totals.from_round(status), status.score).format()
+        return _keep_main(Totals.from_round(status), spec, status.score).format()
     loss = status.training_metric("loss")
     return "" if loss is None else f"training loss {loss:.4g}"
 
 
-def _keep_main(totals: Totals, score: str) -> Totals:
-    """Only the metric of `score`, which is the one that kubectl shows."""
+def _keep_main(totals: Totals, spec: TrainingSpec, score: str) -> Totals:
+    """Only the metric that a verdict will test, or else that of `score`, which kubectl shows."""
     named = [name for name in totals.metrics if name == status_text.read_score_metric(score)]
-    names = named or main_metric.rank([totals.metrics])[:1]
+    tested = main_metric.list_tested(totals.metrics, totals.from_counts, spec)
+    names = (tested or named or main_metric.rank([totals.metrics]))[:1]
     return replace(totals, metrics={name: totals.metrics[name] for name in names})
 
 
@@ -335,10 +336,12 @@ def format_success(training: Training, record: FederatedRound | None = None) -> 
     outcome = f"{success.outcome}: {success.details}"
     if result is None:
         return _join(outcome)
-    totals = Totals.from_scores(result)
-    totals = _keep_main(totals, status.score) if training.spec.baselines else totals
+    if training.spec.baselines:
+        scores = _keep_main(Totals.from_scores(result), training.spec, status.score).format()
+    else:
+        scores = result_text.format_scores(training, result)
     caveats = result_text.list_further_caveats(training, result)
-    return _join("; ".join([outcome, *caveats]), totals.format())
+    return _join("; ".join([outcome, *caveats]), scores)
 
 
 def format_result(
@@ -347,13 +350,14 @@ def format_result(
     record: FederatedRound | None = None,
     own: Sequence[str] = (),
     places: Sequence[str] = (),
+    export: str = "",
 ) -> str:
     """The lines with which `run` and `watch` end after a success: the model and its summary.
 
     Args:
         exchange: Where the exchange volume is on this machine, if the caller knows.
         record: The result's round, which has the scores of each participant.
-        own: As for `format_summary`.
+        own, export: As for `format_summary`.
         places: Lines that say where to find more.
     """
     status = training.status
@@ -368,7 +372,8 @@ def format_result(
         files = "metrics.jsonl and evaluations.jsonl on each participant's scratch volume"
         lines.append(f"metrics and errors stay private; read them in {files}")
     lines += places
-    lines += format_summary(training, [record] if record else [], own)
+    lines += format_summary(training, [record] if record else [], own, export)
+    lines += closing_advice.format_better_round(training, export)
     lines += guarantee.judge_training(training).explain()
     return "\n".join(lines)
 
@@ -377,24 +382,32 @@ def format_summary(
     training: Training,
     records: Sequence[FederatedRound],
     own: Sequence[str] = (),
+    export: str = "",
     *,
     show_all: bool = False,
 ) -> list[str]:
-    """The closing summary of `run`, `watch` and `describe`: who gained, and what the totals hide.
+    """The closing summary of `run`, `watch` and `describe`: what the totals hide, who gained, and
+    which model to use.
 
     Args:
-        own: The lines for the scores that a privacy budget keeps with the participants.
+        own: The lines for the scores that a privacy budget keeps with the participants, which end
+            with their own advice.
+        export: The command that exports the shared model.
         show_all: Whether the tables have all metrics instead of the main one.
     """
-    lines = list(own)
+    scores = find_headline(training, records) or ModelScores(round=0)
+    lines = list(memorization.format_lines(training, scores, records))
     if not own or training.spec.evaluator is not None:  # whose scores are not private
         format_table = format_baselines if show_all else format_closing
         lines += format_table(training, records)
     lines += scores_table.format_lines(training, records, show_all=show_all)
-    scores = find_headline(training, records) or ModelScores(round=0)
     if untested := by_label.describe_untested(scores.label_scores):
         lines += ["", escape.line(f"warning: {untested}")]
-    return [*lines, *memorization.format_lines(training, scores, records)]
+    if own:
+        return [*lines, *own]
+    rows = baselines_table.list_scores(training, records)
+    gains = baselines_table.judge(training, records)
+    return [*lines, *closing_advice.format_choice(training, rows, gains, export)]
 
 
 def format_path(path: Path) -> str:
@@ -425,7 +438,7 @@ def format_answers(training: Training, folder: RunDir) -> list[str]:
 
 
 def format_local_figures(
-    training: Training, folder: RunDir, *, is_short: bool = False
+    training: Training, folder: RunDir, export: str = "", *, is_short: bool = False
 ) -> list[str]:
     """The comparison that a privacy budget keeps from the coordinator, for the participants that
     ran on this machine, with their errors."""
@@ -437,20 +450,15 @@ def format_local_figures(
     )
     found = local_figures.read_figures(folder.root)
     if is_short:
-        return format_closing_figures(training, found)
-    return format_figures(training, found, source, lambda _, at: str(at))
+        return format_closing_figures(training, found, export)
+    return format_figures(training, found, source, lambda _, at: str(at), export)
 
 
 def format_hints(training: Training, name: str) -> list[str]:
-    """The commands for a better model, and for what the closing table leaves out. `name` is quoted
-    for a shell."""
-    hints = closing_advice.format_better_round(training, f"fedtrain export {name} OUT")
-    if training.spec.recipe is not None and training.status.personalized:
-        command = f"fedtrain export {name} OUT --adapted PARTICIPANT"
-        hints.append(escape.line(f"a fine-tuned model: {command}"))
+    """The command for what the closing table leaves out. `name` is quoted for a shell."""
     if training.spec.baselines or training.spec.fine_tune is not None:
-        hints.append(escape.line(f"all metrics and models: fedtrain describe {name} --all"))
-    return hints
+        return [escape.line(f"all metrics and models: fedtrain describe {name} --all")]
+    return []
 
 
 def format_closing(training: Training, records: Sequence[FederatedRound] = ()) -> list[str]:
@@ -460,16 +468,16 @@ def format_closing(training: Training, records: Sequence[FederatedRound] = ()) -
     if (metric := closing_table.choose_metric(rows, gains, training.spec)) is None:
         return format_baselines(training, records)
     columns = baselines_table.list_columns(training, records)
-    table = closing_table.format_table(rows, columns, gains, metric)
+    table = closing_table.format_table(training.spec, rows, columns, gains, metric)
     notes = baselines_table.list_caveats(training, records, baselines_table.TERMINAL_ROWS)
     verdict = closing_table.format_verdict(gains, metric)
-    return [*table, *map(escape.line, notes), *verdict, *_format_advice(training, rows)]
+    return [*table, *map(escape.line, notes), *verdict]
 
 
 def format_closing_figures(
-    training: Training, found: Mapping[str, local_figures.LocalFigures]
+    training: Training, found: Mapping[str, local_figures.LocalFigures], export: str = ""
 ) -> list[str]:
-    """`format_figures` in short: one metric, what epsilon covers, and the verdict."""
+    """`format_figures` in short: one metric, what epsilon covers, the verdict and the advice."""
     gains, errors = gain.judge_all(found, training.spec), _list_errors(found)
     missing = local_figures.explain_missing(training.spec, found)
     if (metric := closing_table.choose_metric(found, gains, training.spec)) is None:
@@ -481,16 +489,12 @@ def format_closing_figures(
         epsilon = guarantee.judge_training(training).annotate(
             f"Epsilon {format_epsilon(max(spent))}"
         )
-    scope = f"{epsilon} applies only to the shared model (TOGETHER), and not to these scores."
-    table = closing_table.format_table(found, columns, gains, metric)
+    scope = f"{epsilon} applies only to the shared model, and not to these scores."
+    table = closing_table.format_table(training.spec, found, columns, gains, metric)
     noise = _explain_noise(columns)
     verdict = closing_table.format_verdict(gains, metric)
-    return [*table, scope, *noise, *errors, *verdict, *missing, *_format_advice(training, found)]
-
-
-def _format_advice(training: Training, rows: Mapping[str, OwnScores]) -> list[str]:
-    advice = model_choice.list_advice(rows, training.spec)
-    return ["", *map(escape.line, advice)] if advice else []
+    advice = closing_advice.format_choice(training, found, gains, export)
+    return [*table, scope, *noise, *errors, *verdict, *missing, *advice]
 
 
 def _list_columns(found: Mapping[str, local_figures.LocalFigures]) -> list[str]:
@@ -498,13 +502,14 @@ def _list_columns(found: Mapping[str, local_figures.LocalFigures]) -> list[str]:
 
 
 def _explain_noise(columns: Sequence[str]) -> list[str]:
-    private = " and ".join(column.upper() for column in ("alone", "adapted") if column in columns)
+    names = [comparison.name_model(column) for column in ("alone", "adapted") if column in columns]
+    private = " and ".join(name.upper() for name in names)
     return [f"The models under {private} were trained without noise."] if private else []
 
 
 def _list_errors(found: Mapping[str, local_figures.LocalFigures]) -> list[str]:
     return [
-        escape.line(f"{name} has no result for {column}: {error}")
+        escape.line(baselines_table.describe_gap(name, column, error))
         for name, own in found.items()
         for column, error in own.errors.items()
     ]
@@ -515,9 +520,10 @@ def format_figures(
     found: Mapping[str, local_figures.LocalFigures],
     source: str,
     locate_model: Callable[[str, Path], str],
+    export: str = "",
 ) -> list[str]:
     """The participants' figures as a table. `source` says where they were read, and `locate_model`
-    how to get a participant's adapted model."""
+    how to get a participant's fine-tuned model."""
     columns = _list_columns(found)
     rows = []
     for row in comparison.list_rows(found, columns):
@@ -529,18 +535,21 @@ def format_figures(
         if len(found) < (total := len(training.spec.participants)):
             title = f"The models of {len(found)} of {total} participants, each on its own data:"
         lines += ["", title]
-        lines += align_columns(("metric", "participant", *columns, "epsilon"), rows)
+        models = map(comparison.name_model, columns)
+        lines += align_columns(("metric", "participant", *models, "epsilon"), rows)
         lines.append(source)
     for sentence in _explain_noise(columns):
         epsilon = guarantee.judge_training(training).annotate("Epsilon")
-        lines.append(f"{epsilon} applies only to the shared model (TOGETHER). {sentence}")
-    for name, own in found.items():
-        if own.model is not None:
-            lines.append(f"adapted model of {name}: {locate_model(name, own.model)}")
+        lines.append(f"{epsilon} applies only to the shared model. {sentence}")
+    tuned = {name: own.model for name, own in found.items() if own.model is not None}
+    lines += [f"fine-tuned model of {name}: {locate_model(name, at)}" for name, at in tuned.items()]
+    if tuned:
+        lines.append(fine_tuned.MAY_FORGET)
     lines += _list_errors(found)
     missing = local_figures.explain_missing(training.spec, found) if lines else ()
-    lines += format_gains(gain.judge_all(found, training.spec))
-    return [*lines, *missing, *_format_advice(training, found)]
+    gains = gain.judge_all(found, training.spec)
+    advice = closing_advice.format_choice(training, found, gains, export) if lines else []
+    return [*lines, *format_gains(gains), *missing, *advice]
 
 
 def format_gains(gains: gain.Gains) -> list[str]:
@@ -561,6 +570,5 @@ def format_baselines(training: Training, records: Sequence[FederatedRound] = ())
     verdicts = format_gains(baselines_table.judge(training, records))
     if table is None:
         return verdicts
-    verdicts += _format_advice(training, baselines_table.list_scores(training, records))
     lines = align_columns(table.headers, table.rows) if table.rows else []
     return ["", f"{table.title}:", *lines, *map(escape.line, table.notes), *verdicts]

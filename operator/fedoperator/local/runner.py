@@ -17,6 +17,7 @@ from fedoperator.api.activity import Activity
 from fedoperator.api.round import FederatedRound, round_name
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.client import invited_sites, site_reader
+from fedoperator.client.export_command import format_export
 from fedoperator.client.manifest import Manifest
 from fedoperator.client.training_reader import LocalSource
 from fedoperator.common import pauses
@@ -442,13 +443,15 @@ class Runner:
             training, folder = self._training, self._run_dir
             delivered = find_result(training)
             record = self._get_round(delivered.round) if delivered else None
-            own = console.format_local_figures(training, folder, is_short=True)
+            name = console.format_path(folder.root)
+            export = format_export(training, name, "")
+            own = console.format_local_figures(training, folder, export, is_short=True)
             places = console.format_answers(training, folder)
             if status.output is not None:
                 volume = self._executor.machine.locate_output(status.output.claim_name)
                 places.append(_describe_output(training, volume / status.output.path))
-            places += console.format_hints(training, shlex.quote(console.format_path(folder.root)))
-            result = console.format_result(training, folder.exchange, record, own, places)
+            places += console.format_hints(training, shlex.quote(name))
+            result = console.format_result(training, folder.exchange, record, own, places, export)
             self._console.print_result(result)
             return 0
         if status.phase == "Failed":

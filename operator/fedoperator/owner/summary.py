@@ -30,7 +30,7 @@ from fedoperator.sites.records.results import adapted, final_models
 from fedoperator.sites.records.results.history import History
 from fedoperator.sites.records.results.lines import describe_choice
 from fedoperator.sites.records.storage import LOG_FILE
-from fedoperator.verdicts import gain_text, model_choice
+from fedoperator.verdicts import fine_tuned, gain_text, model_choice
 from fedtrain import contract
 
 _Fields = Iterator[tuple[str, str]]
@@ -82,15 +82,19 @@ def _describe_gains(path: Path) -> _Fields:
         yield "Model", choice
     for text in result.list_caveats():
         yield "Caveat", text
+    has_advice = False
     for name, own in result.figures.items():
         if found := own.judge(result.criterion):
             yield "Verdict", f"for {name}, {gain_text.describe(found)}"
         if own.constant:
             yield "Accuracy", f"for {name}: {gain_text.describe_constant(own.constant)}"
         if advice := model_choice.advise(name, own.to_scores(), result.criterion):
+            has_advice = True
             yield "Advice", advice
-    for folder in adapted.list_folders(path):
-        yield "Adapted", str(folder)
+    folders = adapted.list_folders(path)
+    yield from (("Fine-tuned", str(folder)) for folder in folders)
+    if folders and not has_advice:  # which says so too
+        yield "Caveat", fine_tuned.MAY_FORGET
 
 
 def _describe_consent(snapshot: Snapshot, consent: Consent) -> _Fields:

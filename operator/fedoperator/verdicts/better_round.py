@@ -7,7 +7,8 @@ from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.score_status import BetterRound, RoundScore
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import pluralize
-from fedoperator.verdicts import direction, main_metric, result, two_rounds
+from fedoperator.verdicts import direction, main_metric, measured, result, two_rounds
+from fedoperator.verdicts.interval import compute_interval
 
 
 def find_better(training: Training) -> BetterRound | None:
@@ -18,6 +19,25 @@ def find_better(training: Training) -> BetterRound | None:
     if status.ranked_rounds is None:
         return _judge_older_status(training)
     return status.better_round
+
+
+def find_notable(training: Training) -> BetterRound | None:
+    """The result of `find_better` that views show, which is none if its lead may be chance."""
+    better = find_better(training)
+    return None if better is None or _may_be_chance(training, better) else better
+
+
+def _may_be_chance(training: Training, better: BetterRound) -> bool:
+    """Only an accuracy can be tested. The test counts all of the last model's test records, so if
+    some are copies or weigh less, it errs on the side of showing the round."""
+    last = result.find_result(training)
+    records = last.coverage.records if last and last.coverage else None
+    if not records or better.last_value is None or not measured.is_share(better.metric):
+        return False
+    if not (0 <= better.value <= 1 and 0 <= better.last_value <= 1):
+        return False
+    low, high = compute_interval(better.value, records, better.last_value, records)
+    return low <= 0 <= high
 
 
 def judge(

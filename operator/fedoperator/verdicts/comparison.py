@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from fedoperator.common.formatting import format_score
 from fedtrain.contract import drop_memorization
 
+_MODEL_NAMES = {"together": "shared", "adapted": "fine-tuned"}
+
 
 @dataclass(frozen=True, slots=True)
 class Row:
@@ -21,6 +23,11 @@ class Row:
 
     def format_cells(self) -> tuple[str, ...]:
         return (self.metric, self.participant, *map(format_score, self.values))
+
+
+def name_model(column: str) -> str:
+    """What views call the model of a column, whose own name is a field of stored scores."""
+    return _MODEL_NAMES.get(column, column)
 
 
 def list_metrics(scores: Mapping[str, object], columns: Sequence[str]) -> list[str]:

@@ -7,6 +7,7 @@ from fedoperator.api.metric_names import guess_less_is_better
 from fedoperator.common.formatting import join_names, pluralize
 from fedoperator.verdicts import direction
 from fedoperator.verdicts.constant_answer import ConstantAnswer
+from fedoperator.verdicts.fine_tuned import MAY_FORGET
 from fedoperator.verdicts.gain import Gain, Gains, Verdict
 from fedoperator.verdicts.remedies import Remedy
 
@@ -21,15 +22,20 @@ _CONSTANT = "always answering the most common label"
 _WITHHELD = f"the model does not clearly beat {_CONSTANT}"
 _REMEDIES = {
     Remedy.EQUAL_WEIGHTS: "`weight: {by: Uniform}` to give small participants an equal say",
-    Remedy.FINE_TUNING: "`personalization.fineTune` to adapt the model to each participant",
+    Remedy.FINE_TUNING: "`personalization: {fineTune: {}}` to give each a fine-tuned model",
 }
 
 
 def name_verdict(gain: Gain) -> str:
-    name = gain.verdict.value
-    if gain.verdict is Verdict.GAINED and gain.rival == "initial":
-        name = "better than before training"  # only beating Alone is a gain
+    name = name_outcome(gain)
     return name if gain.interval else f"{name} {NOT_TESTED}"
+
+
+def name_outcome(gain: Gain) -> str:
+    """The verdict alone, for a view that says elsewhere whether it was tested."""
+    if gain.verdict is Verdict.GAINED and gain.rival == "initial":
+        return "better than before training"  # only beating Alone is a gain
+    return gain.verdict.value
 
 
 def describe_evidence(gain: Gain) -> str:
@@ -88,6 +94,7 @@ def summarize(gains: Gains, over: str = "") -> str:
     else:
         counted = [one for one in found if one.verdict is Verdict.GAINED]
         text = f"{len(counted)} of {pluralize(len(found), 'participant')} gained{over}"
+    counted = counted or list(found)
     if untested := sum(one.interval is None for one in counted):
         some = f"(significance not tested for {untested})"
         text += f" {NOT_TESTED if untested == len(counted) else some}"
@@ -100,7 +107,7 @@ def list_rows(gains: Gains, limit: int) -> list[tuple[str, Gain]]:
     return [*rows, (ALL, gains.overall)] if gains.overall and len(gains.participants) > 1 else rows
 
 
-def list_notes(gains: Gains, limit: int) -> list[str]:
+def list_notes(gains: Gains, limit: int, *, explains_tests: bool = True) -> list[str]:
     """What the rows leave out."""
     found, notes = gains.participants.values(), []
     if gains.constant:
@@ -111,11 +118,13 @@ def list_notes(gains: Gains, limit: int) -> list[str]:
         notes.append(f"Could not be compared: {join_names(gains.unknown, 5)}.")
     if gains.overall is None and len(found) > 1:
         notes.append("There is no verdict for all together.")
-    if any(one.interval is None or one.objection for one in found):
+    if explains_tests and any(one.interval is None or one.objection for one in found):
         notes.append(UNTESTED)
     if gains.remedies:
         settings = ", or ".join(_REMEDIES[remedy] for remedy in gains.remedies)
         notes.append(f"In the next training, try {settings}.")
+    if Remedy.FINE_TUNING in gains.remedies:
+        notes.append(MAY_FORGET)
     return notes
 
 

@@ -1,12 +1,13 @@
 """Orders metrics by how much a training cares about them. The first is its main metric."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass
 
 from fedoperator.api.metric_names import guess_less_is_better, normalize
 from fedoperator.api.training import TrainingSpec
 from fedoperator.verdicts import direction
+from fedoperator.verdicts.measured import is_share
 from fedtrain.contract import TOOL_CALL_METRIC, drop_memorization
 
 RARE = 0.1
@@ -72,6 +73,16 @@ def rank(models: Sequence[Mapping[str, float]], goal: Goal = None) -> list[str]:
         )
 
     return sorted({name for model in models for name in drop_memorization(model)}, key=find_place)
+
+
+def list_tested(
+    metrics: Mapping[str, float], from_counts: Container[str], spec: TrainingSpec
+) -> list[str]:
+    """The accuracy by which a classifier's verdict will go, unless the spec names a metric."""
+    if find_own(spec) is not None or not spec.baselines:
+        return []
+    counted = [name for name in metrics if name in from_counts and is_share(name)]
+    return [name for name in counted if not is_weak(name, [metrics])]
 
 
 def select_main_and_loss(ranked: Sequence[str]) -> list[str]:

@@ -24,6 +24,11 @@ def count_records(samples: object, unit: str, *, is_recipe: bool) -> int | None:
     return samples if isinstance(samples, int) and 1 < samples <= MAX_SAFE_INTEGER else None
 
 
+def is_share(metric: str) -> bool:
+    """Whether a metric's name is that of a share of right answers."""
+    return _SHARE.fullmatch(normalize(metric)) is not None
+
+
 def drop_ties(metrics: Mapping[str, float]) -> dict[str, float]:
     """Leave out DPO's accuracy of a model that equals its reference. It ties on every pair, which
     TRL counts as wrong, so that even a coin toss would seem to gain 50 points."""
@@ -63,7 +68,7 @@ class Measured:
         """The number of records of which a model's metric is the share, or None if it is no such
         share. An accuracy per token or per batch rarely amounts to a whole number of records."""
         metrics, records = getattr(self, model), self.records.get(model)
-        if not records or metric not in metrics or not _SHARE.fullmatch(normalize(metric)):
+        if not records or metric not in metrics or not is_share(metric):
             return None
         test_sets = {found[1] for name in metrics if (found := _SHARE.fullmatch(normalize(name)))}
         value = metrics[metric]

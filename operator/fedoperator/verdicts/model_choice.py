@@ -1,12 +1,12 @@
 """Says who should take its fine-tuned model instead of the shared one. Views must escape this."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 from fedoperator.common.formatting import join_first, pluralize
 from fedoperator.verdicts import gain, gain_text
-from fedoperator.verdicts.fine_tuned import OwnScores
-from fedoperator.verdicts.gain import Gain, Verdict
+from fedoperator.verdicts.fine_tuned import MAY_FORGET, OwnScores
+from fedoperator.verdicts.gain import Gain, Gains, Verdict
 from fedoperator.verdicts.main_metric import Goal
 from fedoperator.verdicts.measured import Measured
 
@@ -16,7 +16,7 @@ _MAX_NAMES = 5
 def find_lead(own: OwnScores, goal: Goal) -> Gain | None:
     """The fine-tuned model's lead over the shared one, by the metric that a verdict would use.
 
-    It need not be significant, because a participant with few test records must choose too.
+    A lead that may be chance has the verdict TOO_CLOSE.
     """
     records = dict(own.records)
     if "together" in records:  # both models are tested on these
@@ -30,41 +30,66 @@ def find_lead(own: OwnScores, goal: Goal) -> Gain | None:
 
 
 def advise(name: str, own: OwnScores, goal: Goal) -> str:
-    """A sentence for one participant, or "" unless its fine-tuned model leads."""
+    """The advice for one participant, or "" unless its fine-tuned model leads."""
+    lead = describe_lead(name, own, goal)
+    return f"{lead} {MAY_FORGET}" if lead else ""
+
+
+def describe_lead(name: str, own: OwnScores, goal: Goal) -> str:
+    """A sentence with both scores, or "" unless the fine-tuned model leads."""
     lead = find_lead(own, goal)
     if lead is None:
         return ""
-    text = (
-        f"For cases like its own, {name} should take its fine-tuned model: "
-        f"{lead.criterion.metric} {lead.together:.4g} against {lead.other:.4g} shared"
-    )
+    if lead.verdict is Verdict.TOO_CLOSE:
+        text = f"For {name}, the two models are too close to tell"
+    else:
+        text = f"For cases like its own, {name} should take its fine-tuned model"
+    scores = f"{lead.together:.4g} fine-tuned against {lead.other:.4g} shared"
+    text += f": {lead.criterion.metric} {scores}"
     if lead.interval is None:
         text += f" {gain_text.NOT_TESTED}"
-    elif lead.verdict is Verdict.TOO_CLOSE:
-        text += " (which may be chance)"
     alone = gain.compare(replace(own, together=own.adapted), lead.criterion, "alone")
     if alone is not None and alone.is_behind:
         text += f", although training alone scored {alone.other:.4g}"
     return f"{text}."
 
 
-def list_advice(rows: Mapping[str, OwnScores], goal: Goal) -> list[str]:
-    """Who need not take a fine-tuned model, the first few who should, and how they get theirs."""
-    names = [name for name, own in rows.items() if find_lead(own, goal)]
+def list_advice(
+    rows: Mapping[str, OwnScores], goal: Goal, offer: Callable[[str], str] | None = None
+) -> list[str]:
+    """Who need not take a fine-tuned model, the first few whose own leads, and how they get it.
+
+    Args:
+        offer: Returns the line that tells one participant how to get its model.
+    """
+    leads = {name: lead for name, own in rows.items() if (lead := find_lead(own, goal))}
     lines = []
-    if others := [name for name, own in rows.items() if _has_both(own, goal) and name not in names]:
+    if others := [name for name, own in rows.items() if _has_both(own, goal) and name not in leads]:
         who = join_first(others, _MAX_NAMES)
         lines.append(f"These scores give {who} no reason to take a fine-tuned model.")
-    if not names:
+    if not leads:
         return lines
-    lines += [advise(name, rows[name], goal) for name in names[:_MAX_NAMES]]
-    if more := len(names[_MAX_NAMES:]):
-        lines.append(f"So should {pluralize(more, 'more participant')}.")
-    lines.append(
-        "To get such a model, run `fedtrain export` with `--adapted PARTICIPANT`; "
-        "a site already has its own."
-    )
+    clear_first = sorted(leads, key=lambda name: leads[name].verdict is Verdict.TOO_CLOSE)
+    for name in clear_first[:_MAX_NAMES]:
+        lines.append(describe_lead(name, rows[name], goal))
+        if offer is not None:
+            lines.append(offer(name))
+    if more := len(clear_first[_MAX_NAMES:]):
+        lines.append(f"The fine-tuned model also leads for {pluralize(more, 'more participant')}.")
+    lines.append(MAY_FORGET)
+    if offer is None:
+        lines.append(
+            "`fedtrain export` gives the shared model, and with `--adapted PARTICIPANT` a "
+            "fine-tuned one; a site already has its own."
+        )
     return lines
+
+
+def is_shared_sound(gains: Gains) -> bool:
+    """Whether no verdict speaks against the shared model."""
+    if gains.constant and not gains.constant.is_beaten:
+        return False
+    return not any(one.is_worse or one.objection for one in gains.participants.values())
 
 
 def _has_both(own: OwnScores, goal: Goal) -> bool:

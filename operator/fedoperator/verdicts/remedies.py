@@ -22,6 +22,12 @@ def list_remedies(spec: TrainingSpec) -> list[Remedy]:
     return found
 
 
+def may_add_alone(spec: TrainingSpec) -> bool:
+    """Whether the spec could get the baseline Alone without another change."""
+    is_by_all = spec.evaluation is None or spec.evaluation.by == "Participants"
+    return is_by_all and spec.evaluator is None and not spec.delivers_best
+
+
 def _may_weigh_equally(spec: TrainingSpec) -> bool:
     if spec.budget is not None:  # a small participant's update is the noisiest
         return False

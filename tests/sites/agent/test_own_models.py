@@ -87,7 +87,7 @@ def test_a_site_with_a_limit_gets_its_figures_its_errors_and_its_model(
     found = final_models.read_result(shared).figures["north"]
     gains = [one["sum"] - start.sum() for one in (found.alone, found.together, found.adapted)]
     assert gains == pytest.approx([8, 0, 4], abs=1e-4)
-    assert "| alone | together | adapted |" in (shared / "README.md").read_text()
+    assert "| alone | shared | fine-tuned |" in (shared / "README.md").read_text()
 
 
 def test_an_agent_that_cannot_mount_the_scratch_reads_the_tasks_note(tmp_path: Path) -> None:

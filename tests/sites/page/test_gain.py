@@ -112,5 +112,6 @@ def test_an_owner_who_is_better_alone_is_told_to_take_the_fine_tuned_model(site,
     assert main(["describe", str(site.root)]) == 0
     for said in (site.read("results"), card, capsys.readouterr().out):
         assert "should take its fine-tuned model" in said
-        assert "0.84 against 0.23" in said
-    assert "Together Adapted" in site.read("results")
+        assert "0.84 fine-tuned against 0.23 shared" in said
+        assert "may have forgotten" in said
+    assert "Shared Fine-tuned" in site.read("results")

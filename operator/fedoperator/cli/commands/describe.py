@@ -20,6 +20,7 @@ from fedoperator.api.training import Training
 from fedoperator.cli import hints, metric_columns, parsing, private_scores, site_flags, table
 from fedoperator.cli.commands.site.listing import print_sites
 from fedoperator.client import site_reader, training_reader
+from fedoperator.client.export_command import format_export
 from fedoperator.common import escape
 from fedoperator.common.formatting import (
     format_score,
@@ -112,7 +113,8 @@ def run(options: argparse.Namespace) -> int:
         if view.more:
             print(f"and {view.more} more")
     own = private_scores.format_scores(found, training, options, is_short=not options.all)
-    for line in console.format_summary(training, records, own, show_all=options.all):
+    export = format_export(training, options.name, flags)
+    for line in console.format_summary(training, records, own, export, show_all=options.all):
         print(line)
     if (own or training.status.baselines) and not options.all:
         print("\n--all compares all metrics and models.")
@@ -339,7 +341,7 @@ def _describe_problems(
 
 def _suggest_use(training: Training, given: str, flags: str) -> str:
     if not training.spec.only_evaluates:
-        return hints.format_export(training, given, flags)
+        return format_export(training, given, flags)
     return f"fedtrain report {shlex.quote(given)}{'' if training.namespace == NAMESPACE else flags}"
 
 

@@ -7,7 +7,7 @@ from fedoperator.owner.page.values import Outcome, SitePage
 from fedoperator.report.html import markup, widgets
 from fedoperator.report.html.markup import Cell, Code, Exact, Raw, element, join
 from fedoperator.report.html.widgets import paragraph
-from fedoperator.verdicts import comparison, gain, gain_text, model_choice
+from fedoperator.verdicts import comparison, fine_tuned, gain, gain_text, model_choice
 from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import Measured
 from fedtrain.contract import PASSAGES_HINT, Memorization
@@ -15,9 +15,9 @@ from fedtrain.contract import PASSAGES_HINT, Memorization
 _MEANING = (
     "Alone is the model that this training started from, trained further by your site on its own "
     "data, without noise. If it started from an earlier shared model, Alone keeps all that this "
-    "had learned from the others, so it does not show how you would do without them. Together is "
-    "the new shared model. The training's program measured each once, on the test data at your "
-    "site."
+    "had learned from the others, so it does not show how you would do without them. Shared is "
+    "the federation's new model. The training's program measured each once, on the test data at "
+    "your site."
 )
 _INTERVAL = "The true difference is probably in that interval; if it includes 0, there may be none."
 _UNKNOWN = "Gain unknown"
@@ -88,9 +88,9 @@ def _render_outcome(outcome: Outcome) -> Raw:
 def _render_scores(outcome: Outcome, participant: str, finding: Finding) -> Raw:
     scores = outcome.scores[participant]
     titles = {"initial": "Before training#"} if scores.initial else {}
-    titles |= {"alone": "Alone#", "together": "Together#"}
+    titles |= {"alone": "Alone#", "together": "Shared#"}
     if scores.adapted:
-        titles["adapted"] = "Adapted#"
+        titles["adapted"] = "Fine-tuned#"
     advice = model_choice.advise(participant, scores, outcome.criterion)
     headers = ("Score", *titles.values(), "Verdict")
     rows: list[list[Cell]] = [
@@ -128,11 +128,12 @@ def _name_verdict(scores: Measured, metric: str, own: Criterion | None) -> str:
 def _render_model(outcome: Outcome) -> Raw:
     fetch = outcome.fetch and paragraph("Your administrator copies it with ", Code(outcome.fetch))
     private = "It was trained without noise, so share it only as you would share your data."
+    note = markup.note(f"{private} {fine_tuned.MAY_FORGET}")
     adapted = [paragraph(Code(folder)) for folder in outcome.adapted]
     return widgets.facts(
         [
             ("The model is in", join([paragraph(Code(outcome.folder)), fetch])),
             ("To load it in Python", outcome.code and widgets.code_block(outcome.code)),
-            ("Adapted to your data", join([*adapted, markup.note(private)]) if adapted else None),
+            ("Fine-tuned on your data", join([*adapted, note]) if adapted else None),
         ]
     )

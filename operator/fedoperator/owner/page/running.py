@@ -16,7 +16,7 @@ _UNSAVED = "Your changes under Change settings are not saved, so the tasks still
 _TASKS: dict[str, str] = {
     Role.TRAIN: "Your update",
     Role.EVALUATE: "The test of the shared model",
-    Role.PERSONALIZE: "Your adapted model",
+    Role.PERSONALIZE: "Your fine-tuned model",
     Role.ALONE: "Your comparison model",
 }
 

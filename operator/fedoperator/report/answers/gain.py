@@ -11,6 +11,7 @@ from fedoperator.report.html.markup import Cell, Raw
 from fedoperator.report.text import baselines_table, origin
 from fedoperator.verdicts import gain_text, model_choice
 from fedoperator.verdicts.gain import Gains, Verdict
+from fedoperator.verdicts.remedies import may_add_alone
 
 _TITLE = "Who gained over training alone?"
 _ALONE = "“Alone” is the same initial model, trained by one participant on its own data only."
@@ -74,6 +75,8 @@ def _explain_absence(training: Training) -> tuple[str, str]:
         how = "add Alone to `evaluation.baselines` in the next one"
         if training.spec.delivers_best:
             how += ", which then needs `result: Last`"
+        elif not may_add_alone(training.spec):
+            how += ", and let every participant evaluate"
         return "Not measured", f"This training makes no such comparison. To get it, {how}."
     if result.keeps_scores_private(training):
         where = "Each site finds its own comparison on its page, and in its model card."

@@ -7,7 +7,14 @@ from fedoperator.report.html import markup, widgets
 from fedoperator.report.html.markup import Cell, Exact, Raw, element
 from fedoperator.report.text import origin, result_text
 from fedoperator.rounds.scores.totals import Totals
-from fedoperator.verdicts import by_label, direction, findings, main_metric, memorization
+from fedoperator.verdicts import (
+    better_round,
+    by_label,
+    direction,
+    findings,
+    main_metric,
+    memorization,
+)
 from fedoperator.verdicts.result import ModelScores, find_headline, find_initial
 
 KEPT_PRIVATE = (
@@ -98,6 +105,8 @@ def _compare(training: Training, scores: ModelScores, name: str) -> Iterator[tup
         spread = direction.orient(spread, training.spec.less_is_better(name))
         for term, end in (("Best", spread.best), ("Worst", spread.worst)):
             yield term, markup.join([Exact(end.value), f" at {end.name}"])
-    if status.result is None and (best := direction.find_best(training)) is not None:
+    best = direction.find_best(training)
+    is_chance = better_round.find_better(training) and not better_round.find_notable(training)
+    if status.result is None and best is not None and not is_chance:
         text = totals.annotate_best(f"{best.metric} {markup.format_number(best.value)}", best)
         yield "Best round", f"{best.round}, with {text}"

@@ -31,7 +31,7 @@ _ACTIVITIES = {
     "Training": "Round {round} is under way: {reported} of {invited} participants have reported.",
     "Aggregating": "The updates of round {round} are being combined into a new model.",
     "Evaluating": "The participants' results are being measured.",
-    "Personalizing": "The participants are adapting the final model to their own data.",
+    "Personalizing": "The participants are fine-tuning the final model on their own data.",
     "Exporting": "The final model is being written to its claim.",
     "Suspended": "The training is paused.",
     "Blocked": "The training cannot continue until somebody acts.",

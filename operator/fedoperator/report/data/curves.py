@@ -73,9 +73,9 @@ def metric_curves(
         basis = describe_series((Totals.from_round(r.status) for r in records), name)
         evaluated = build_curve(
             f"model-{name}",
-            f"{name} of the global model" + (f", {basis}" if basis else ""),
+            f"{name} of the shared model" + (f", {basis}" if basis else ""),
             f"by round; {better}",
-            ("global model", [finite(r.status.metrics.get(name)) for r in records]),
+            ("shared model", [finite(r.status.metrics.get(name)) for r in records]),
             [_metric_values(record.status.evaluation, name) for record in records],
         )
         found += [

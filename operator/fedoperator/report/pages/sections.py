@@ -116,7 +116,7 @@ def render_participants(figures: ReportData) -> Raw:
         note += "; with a privacy budget, samples are a noisy count of people"
     if figures.training.spec.shares_noise:
         note = "With shared noise, participants report no samples or seconds, and have no weights"
-    score = f"; {figures.score} is from the participant's latest evaluation of a global model"
+    score = f"; {figures.score} is from the participant's latest evaluation of a shared model"
     notes = f"{note}{score if figures.score else ''}."
     legend = markup.element("div", class_="legend strip", id="strip-legend", data_keep=True)
     headers, rows = markup.drop_empty_columns(headers, rows)
@@ -147,7 +147,7 @@ def render_lineage(figures: ReportData) -> Raw:
         "are under One round in detail."
     )
     rows = list(_lineage_rows(figures.records, figures.training.status.abandoned_rounds or ()))
-    return markup.table("table-lineage", "Digests of the global models", headers, rows, notes)
+    return markup.table("table-lineage", "Digests of the shared models", headers, rows, notes)
 
 
 def _lineage_rows(

@@ -29,7 +29,7 @@ def _list_models(figures: ReportData) -> Iterator[tuple[str, Cell]]:
     training, fetched = figures.training, figures.training.status.base
     model = figures.result.model if figures.result else None
     if model is None:
-        yield "Model", "No global model has been published yet."
+        yield "Model", "No shared model has been published yet."
     else:
         lines: list[Cell] = [f"round {model.round}", Code(model.digest), Code(model.path)]
         yield "Model", element("div", *(element("div", line) for line in lines), id="model")

@@ -76,7 +76,7 @@ def tabulate(
         notes.append("The means leave out participants with a gap in their row.")
     if spec.weight.by != "Uniform" and any(f"({totals.MEAN})" in row for row in rows):
         notes.append(f"Means are weighted by test {spec.weight.by.lower()}, as spec.weight says.")
-    headers = ("metric", "participant", *columns)
+    headers = ("metric", "participant", *map(comparison.name_model, columns))
     if baselines is None:
         return BaselinesTable(title="Fine-tuned models", headers=headers, rows=rows, notes=notes)
     if not rows and not notes and baselines.round:
@@ -122,7 +122,7 @@ def list_caveats(
     for row in (select(training, records) or Baselines()).participants[:limit]:
         for column in columns:
             if column in row.missing:
-                yield f"{row.name} has no result for {column}: {row.missing[column]}"
+                yield describe_gap(row.name, column, row.missing[column])
     if "alone" in columns and training.status.abandoned_rounds:
         yield "Training alone includes the rounds that the federation abandoned."
     if (tuning := fine_tuned.find_round(training, records)) is None:
@@ -130,12 +130,14 @@ def list_caveats(
     lost = [task for task in tuning.status.personalization if task.is_lost]
     for task in lost[:limit]:
         why = f"{task.reason or task.state}: {task.message}"
-        yield f"{task.name} has no result for {fine_tuned.COLUMN}: {why[:300]}"
-    meaning = "ADAPTED is each participant's fine-tuned model"
+        yield describe_gap(task.name, fine_tuned.COLUMN, why[:300])
     if training.spec.baselines:
-        meaning += "; verdicts judge only the shared one (TOGETHER)"
-    yield f"{meaning}."
+        yield "Verdicts judge only the shared model."
     yield from fine_tuned.list_caveats(training.spec)
+
+
+def describe_gap(participant: str, column: str, why: str) -> str:
+    return f"{participant} has no result for {comparison.name_model(column)}: {why}"
 
 
 def _convert(scores: Scores) -> OwnScores:

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
+from fedoperator.api.training import TrainingSpec
 from fedoperator.common import escape
 from fedoperator.common.formatting import align_columns, format_score, pluralize
 from fedoperator.report.text.baselines_table import TERMINAL_ROWS
@@ -10,6 +11,7 @@ from fedoperator.verdicts import comparison, gain, gain_text, main_metric
 from fedoperator.verdicts.gain import Gains
 from fedoperator.verdicts.main_metric import Goal
 from fedoperator.verdicts.measured import Measured
+from fedoperator.verdicts.remedies import may_add_alone
 
 
 def choose_metric(rows: Mapping[str, Measured], gains: Gains, goal: Goal) -> str | None:
@@ -21,11 +23,18 @@ def choose_metric(rows: Mapping[str, Measured], gains: Gains, goal: Goal) -> str
 
 
 def format_table(
-    rows: Mapping[str, Measured], columns: Sequence[str], gains: Gains, metric: str
+    spec: TrainingSpec,
+    rows: Mapping[str, Measured],
+    columns: Sequence[str],
+    gains: Gains,
+    metric: str,
 ) -> list[str]:
     """One metric of the models in `columns`. Of many participants, it lists the worst off."""
     names = list(rows if len(rows) <= TERMINAL_ROWS else {**gains.participants, **rows})
-    headers = ["participant", "test records", *columns] + ["verdict"] * bool(gains.participants)
+    headers = ["participant", "test records", *map(comparison.name_model, columns)]
+    if gains.participants:
+        headers.append("verdict")
+    name_verdict = gain_text.name_outcome if _is_untested(gains) else gain_text.name_verdict
     criteria = {one.criterion.metric: one.criterion for one in gains.participants.values()}
     lacks_alone = "alone" not in columns
     cells = []
@@ -36,15 +45,14 @@ def format_table(
         found = gains.participants.get(name)
         if found is None and lacks_alone and metric in criteria:
             found = gain.compare(rows[name], criteria[metric], "initial")
-        verdict = gain_text.name_verdict(found) if found else "-"
+        verdict = name_verdict(found) if found else "-"
         cells.append([name, f"{count:,}" if count else "-", *scores, verdict][: len(headers)])
     lines = [f"{metric} on each participant's own test data:", *align_columns(headers, cells)]
     if more := len(names[TERMINAL_ROWS:]):
         lines.append(f"and {pluralize(more, 'more participant')}")
     if gains.participants and lacks_alone:
-        lines.append(
-            "These verdicts compare with INITIAL; add the baseline Alone to see who gained."
-        )
+        advice = "; add the baseline Alone to see who gained" if may_add_alone(spec) else ""
+        lines.append(f"These verdicts compare with INITIAL{advice}.")
     return ["", *map(escape.line, lines)]
 
 
@@ -59,6 +67,15 @@ def format_verdict(gains: Gains, metric: str) -> list[str]:
         for name, one in listed
         if name == gain_text.ALL or one.objection or one.criterion.metric != metric
     ]
-    evidence = [f"  {name}  {gain_text.describe(one)}" for name, one in shown or listed[:1]]
-    notes = gain_text.list_notes(gains, len(gains.participants))
+    name_verdict = gain_text.name_outcome if _is_untested(gains) else gain_text.name_verdict
+    evidence = [
+        f"  {name}  {name_verdict(one)}: {gain_text.describe_evidence(one)}"
+        for name, one in shown or listed[:1]
+    ]
+    notes = gain_text.list_notes(gains, len(gains.participants), explains_tests=False)
     return ["", *map(escape.line, [f"Verdict: {gain_text.summarize(gains)}", *evidence, *notes])]
+
+
+def _is_untested(gains: Gains) -> bool:
+    """Whether no verdict was tested, which the summary then says once for all of them."""
+    return all(one.interval is None for one in gains.participants.values())

@@ -1,11 +1,13 @@
 """Words which round is a training's result, for the report, `describe`, `diff` and `models`."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from fedoperator.api import status_text
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
-from fedoperator.verdicts import better_round, result
+from fedoperator.rounds.scores.totals import Totals
+from fedoperator.verdicts import better_round, main_metric, result
 from fedoperator.verdicts.caveats import list_caveats
 
 
@@ -24,7 +26,7 @@ def describe(
     if status.phase == "Failed":
         parts.append("the training has failed")
     parts += list_further_caveats(training, found) if beside_message else list_caveats(found)
-    if (better := better_round.find_better(training)) is not None:
+    if (better := better_round.find_notable(training)) is not None:
         parts.append(better_round.describe(better))
     if status.terminal and (warning := result.describe_unranked(training)):
         parts.append(warning)
@@ -43,6 +45,17 @@ def list_further_caveats(training: Training, found: result.Result) -> list[str]:
         if found.round == last.round or found.absent == last.absent:
             found = found.replace(absent=[])
     return [caveat for caveat in list_caveats(found) if caveat not in success.caveats]
+
+
+def format_scores(training: Training, scores: result.ModelScores) -> str:
+    """All totals by name, except that the main metric comes first."""
+    totals = Totals.from_scores(scores)
+    names = main_metric.rank([scores.metrics], training.spec)
+    if not names or names[0] == min(names):
+        return totals.format()
+    others = dict(scores.metrics)
+    main = {names[0]: others.pop(names[0])}
+    return "  ".join(replace(totals, metrics=part).format() for part in (main, others))
 
 
 def note_round(training: Training, scores: result.ModelScores) -> str:

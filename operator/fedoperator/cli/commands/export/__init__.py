@@ -19,10 +19,9 @@ from fedoperator.client import training_reader
 from fedoperator.client.training_reader import ClusterSource, LocalSource, Source
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
-from fedoperator.report.text import closing_advice
+from fedoperator.report.text import closing_advice, result_text
 from fedoperator.rounds.model import card_facts
 from fedoperator.rounds.model.recipe_settings import RecipeSettings
-from fedoperator.rounds.scores.totals import Totals
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records.results import final_models
 from fedoperator.verdicts import fine_tuned
@@ -172,15 +171,17 @@ def export_training(
         model = model_download.locate_model(found, training, selected)
         records = training_reader.read_result_round(found, training, selected.round)
         scores = find_scores(training, selected.round, records)
-        notes = [_name_model(scores.round, Totals.from_scores(scores).format())]
+        notes = [_name_model(scores.round, result_text.format_scores(training, scores))]
         notes += model_download.list_warnings(scores)
         if choice is None:
             notes += _list_caveats(training, selected.round)
+        if choice is None and use is export:  # `predict` would repeat this for every file.
+            notes += closing_advice.format_better_round(training)
         for note in notes:
             print(escape.line(note), file=sys.stderr)
     elif choice is None:
         model = model_download.locate_adapted(found, options.adapted, options.image)
-        for note in fine_tuned.list_caveats(training.spec):
+        for note in (fine_tuned.MAY_FORGET, *fine_tuned.list_caveats(training.spec)):
             print(note, file=sys.stderr)
     else:
         raise UsageError("--round: only the last model is adapted; omit --round or --adapted")
@@ -213,7 +214,7 @@ def _list_caveats(training: Training, number: int) -> list[str]:
         caveats.append(f"warning: {training.name} {state}, so this is {which}")
     if unranked := describe_unranked(training):
         caveats.append(f"warning: {unranked}")
-    return caveats + closing_advice.format_better_round(training)
+    return caveats
 
 
 def _needs_base(model: Path, options: argparse.Namespace) -> bool:

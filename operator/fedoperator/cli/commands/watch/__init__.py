@@ -11,6 +11,7 @@ from fedoperator.cli import hints, parsing, private_scores
 from fedoperator.cli.commands.watch.render import ProgressPrinter
 from fedoperator.cli.commands.watch.sites import SitePrinter
 from fedoperator.client import training_reader
+from fedoperator.client.export_command import format_export
 from fedoperator.local import console
 
 _POLL_INTERVAL = 0.5
@@ -41,13 +42,14 @@ def add_parser(commands: parsing.Commands) -> None:
 
 def run(options: argparse.Namespace) -> int:
     found, output = training_reader.resolve(options.name, options), console.create(quiet=False)
-    name = shlex.quote(options.name) + hints.format_cluster_flags(options)
+    flags = hints.format_cluster_flags(options)
 
     def format_end(training: Training, record: FederatedRound | None) -> str:
         with output.waiting("reading the participants' scores"):
             own = private_scores.format_scores(found, training, options, is_short=True)
-        places = console.format_hints(training, name)
-        return console.format_result(training, None, record, own, places)
+        places = console.format_hints(training, shlex.quote(options.name) + flags)
+        export = format_export(training, options.name, flags)
+        return console.format_result(training, None, record, own, places, export)
 
     try:
         with output.waiting():  # a cluster may send no change for minutes

@@ -27,6 +27,7 @@ from fedoperator.sites.records.results import adapted, final_models
 from fedoperator.sites.records.results.final_models import Origin
 from fedoperator.sites.records.results.history import Entry
 from fedoperator.sites.records.results.lines import describe_choice
+from fedoperator.verdicts import fine_tuned
 from fedtrain import contract
 from fedtrain.cards import model_card, recipe_file
 from fedtrain.contract import CHECKED_PARTICIPANTS
@@ -143,7 +144,7 @@ class ResultDownload:
                     where = figures.locate_adapted(self.folder, name, tuned)
                     lines.append(f"cannot copy the fine-tuned model of {name}: {error}")
             lines.append(f"the fine-tuned model of {name}, which is not private, is in {where}")
-        return lines
+        return [*lines, fine_tuned.MAY_FORGET] if lines else []
 
     def _copy_adapted(self, client: GatewayClient, name: str, source: str, target: Path) -> None:
         export = functools.partial(self._convert, client)

@@ -299,7 +299,7 @@ def render_section(
             "A dash means that there is no such measurement. No privacy budget protects these "
             "figures, so pass this model on with `fedtrain export`, which leaves them out.",
             "",
-            model_card.format_row(("metric", "participant", *columns)),
+            model_card.format_row(("metric", "participant", *map(comparison.name_model, columns))),
             "|---" * (2 + len(columns)) + "|",
             *rows,
             "",

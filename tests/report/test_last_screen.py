@@ -1,0 +1,151 @@
+"""A training ends with the table, one verdict, and the command that gives the model to use."""
+
+import re
+
+import pytest
+import yaml
+
+from fedoperator.api import API_VERSION
+from fedoperator.api.training import KIND
+from fedoperator.api.validation import validate
+from fedoperator.local import console
+from fedoperator.report.answers import result as result_answer
+from fedoperator.report.text import result_text
+from fedoperator.verdicts.result import find_result
+from fedtrain.contract import Role
+from tests.support.rounds.simulator import a_cluster
+
+EXPORT = "fedtrain export out OUT"
+RECIPE = {"name": "SFT", "data": {"files": ["*.jsonl"], "holdOut": 0.1}}
+BOTH = {"baselines": ["Initial", "Alone"]}
+INITIAL = {"baselines": ["Initial"]}
+TUNED = {"personalization": {"fineTune": {}}}
+
+
+def finish(shared, *, alone=0.5, tuned=None, metric="accuracy", records=100, **spec):
+    """`shared` has each round's score from round 0 on, and `tuned` some fine-tuned models'."""
+    if "recipe" in spec:
+        spec |= {"trainer": {}, "model": {"base": {"hub": "a/model"}}, "parameters": {}}
+        names = ("north", "south", "east")
+        spec["participants"] = [{"name": name, "data": {"claimName": name}} for name in names]
+    cluster = a_cluster(rounds=len(shared) - 1, **{"evaluation": BOTH} | spec).settle()
+    while tasks := cluster.active_tasks():
+        for task in tasks:
+            report = {}
+            if task.role is Role.EVALUATE:
+                report = {"metrics": {metric: shared[task.round]}, "samples": records}
+            elif task.role is Role.ALONE:
+                report = {"metrics": {metric: alone}, "samples": records}
+            elif task.role is Role.PERSONALIZE:
+                after = (tuned or {}).get(task.participant, shared[-1])
+                report = {"metrics": {metric: after}, "before": {metric: shared[-1]}}
+                report["samples"] = records
+            cluster.succeed(task, **report)
+        cluster.settle()
+    return cluster
+
+
+def show(cluster):
+    record = cluster.round(find_result(cluster.training).round)
+    return console.format_result(cluster.training, None, record, export=EXPORT)
+
+
+def test_it_ends_with_the_command_for_the_shared_model():
+    said = show(finish([0.1, 0.9], recipe=RECIPE, **TUNED))
+    assert said.splitlines()[-2:] == ["Use the shared model:", f"  {EXPORT}"]
+    assert said.count("Verdict:") == 1
+    assert "--adapted" not in said
+    assert not re.search("TOGETHER|ADAPTED", said)
+
+
+def test_a_fine_tuned_model_that_leads_is_offered_with_both_scores_and_a_warning():
+    said = show(finish([0.1, 0.8], tuned={"south": 0.98, "east": 0.81}, recipe=RECIPE, **TUNED))
+    clear, first, close, second, warning, _, shared = said.splitlines()[-7:]
+    assert "south should take" in clear
+    assert "too close to tell: accuracy 0.81 fine-tuned against 0.8 shared" in close
+    assert [first, second] == [f"  {EXPORT} --adapted {name}" for name in ("south", "east")]
+    assert "may have forgotten" in warning
+    assert shared == f"  {EXPORT}"
+
+
+@pytest.mark.parametrize(("shared", "alone"), [([0.9, 0.5], 0.2), ([0.1, 0.5], 0.9)])
+def test_a_shared_model_that_lost_is_not_recommended(shared, alone):
+    said = show(finish(shared, alone=alone, recipe=RECIPE))
+    assert "use the shared model" not in said.lower()
+    assert said.endswith(EXPORT)
+
+
+def test_a_script_gets_no_command_because_its_model_may_not_export():
+    assert EXPORT not in show(finish([0.1, 0.9]))
+
+
+@pytest.mark.parametrize("alone", [2.5, 1.5], ids=["gained", "better alone"])
+def test_untested_verdicts_are_called_so_once(alone):
+    assert show(finish([3, 2], alone=alone, metric="loss")).count("significance") == 1
+
+
+@pytest.mark.parametrize("spec", [{}, {"stop": {"metric": "accuracy", "patience": 5}}], ids=str)
+@pytest.mark.parametrize(("records", "is_named"), [(100, False), (10_000, True)])
+def test_a_better_round_is_named_unless_its_lead_may_be_chance(spec, records, is_named):
+    cluster = finish([0.1, 0.92, 0.9], records=records, **spec)
+    training = cluster.training
+    assert training.status.better_round.round == 1
+    for said in (show(cluster), result_text.describe(training)):
+        assert ("round 1 was better" in said) == is_named
+    page = str(result_answer.render(training, find_result(training)))
+    assert ("Best round" in page) == (is_named and bool(spec))
+
+
+def test_a_lead_that_cannot_be_tested_is_named():
+    assert "round 1 was better" in show(finish([3, 1.99, 2], metric="loss"))
+
+
+def test_free_text_does_not_lead_with_its_exact_matches():
+    training = finish([0.1, 0.9]).training
+    scores = find_result(training).replace(metrics={"accuracy": 0.0, "chrf": 41.0, "loss": 2.0})
+    assert re.fullmatch(
+        "chrf 41 .*accuracy 0  loss 2 .*", result_text.format_scores(training, scores)
+    )
+
+
+def list_advised(said):
+    settings = [yaml.safe_load(text) for text in re.findall(r"`(\w+: [^`]+)`", said)]
+    if "add the baseline Alone" in said:
+        settings.append({"evaluation": BOTH})
+    return settings
+
+
+def find_problems(spec):
+    document = {"apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": "a"}, "spec": spec}
+    return validate.check_training(None, document)
+
+
+@pytest.mark.parametrize(
+    ("spec", "advised"),
+    [
+        ({}, "keep personalization weight"),
+        ({"recipe": RECIPE}, "keep personalization weight"),
+        (TUNED, "keep weight"),
+        ({"strategy": {"name": "Median"}}, "keep personalization"),
+        ({"stop": {"metric": "accuracy", "target": 0.99}}, "keep personalization weight"),
+        (
+            {"recipe": RECIPE | {"duration": "5m"}, "weight": {"by": "Tokens"}},
+            "keep personalization",
+        ),
+        ({"evaluation": INITIAL}, "evaluation keep personalization weight"),
+        ({"evaluation": INITIAL | {"by": "north"}}, "keep personalization weight"),
+        ({"evaluation": INITIAL | {"evaluator": {"name": "audit"}}}, "keep"),
+        ({"evaluation": INITIAL, "result": "Best", "keep": {"metric": "accuracy"}}, "weight"),
+    ],
+    ids=str,
+)
+def test_each_setting_that_a_summary_advises_is_valid(spec, advised):
+    """The shared model falls behind every rival, and its best round is deleted."""
+    cluster = finish([0.9, 0.6, 0.2, 0.2, 0.2], alone=0.9, **spec)
+    manifest = cluster.training.spec.to_dict()
+    assert find_problems(manifest) == []
+    settings = list_advised(show(cluster))
+    assert sorted(field for one in settings for field in one) == advised.split()
+    for setting in settings:
+        ((field, value),) = setting.items()
+        assert find_problems(manifest | {field: manifest.get(field, {}) | value}) == []
