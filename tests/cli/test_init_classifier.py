@@ -1,4 +1,4 @@
-"""The rate of `fedtrain init`'s classifier follows its number of labels."""
+"""The rate of `fedtrain init`'s classifier follows its numbers of labels and records."""
 
 import json
 from pathlib import Path
@@ -12,8 +12,8 @@ from tests.support.init_command import _in_empty_folder, init, read_spec
 __all__ = ["_in_empty_folder", "init"]  # fixtures
 
 
-def write_table(labels, *, is_multi_label=False):
-    rows = [{"text": f"This is case {n}.", "label": f"kind {n % labels}"} for n in range(600)]
+def write_table(labels, records=600, *, is_multi_label=False):
+    rows = [{"text": f"This is case {n}.", "label": f"kind {n % labels}"} for n in range(records)]
     if is_multi_label:
         rows = [row | {"label": [row["label"], "urgent"]} for row in rows]
     Path("cases.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
@@ -23,6 +23,12 @@ def write_table(labels, *, is_multi_label=False):
 @pytest.mark.parametrize(("labels", "rate"), [(3, 0.002), (40, 0.005), (77, 0.01), (100, 0.01)])
 def test_few_labels_get_a_low_rate(init, labels, rate):
     init(write_table(labels))
+    assert read_spec()["recipe"]["learningRate"] == rate
+
+
+@pytest.mark.parametrize(("records", "rate"), [(1500, 0.004), (4000, 0.01)])
+def test_many_records_get_a_higher_rate_however_few_the_labels(init, records, rate):
+    init(write_table(3, records))
     assert read_spec()["recipe"]["learningRate"] == rate
 
 
@@ -47,8 +53,10 @@ def test_several_labels_for_a_record_keep_the_full_rate(init):
     assert (recipe["multiLabel"], recipe["learningRate"]) == (True, 0.01)
 
 
-@pytest.mark.parametrize(("own_rate", "rate"), [(0.002, 0.01), (0.003, 0.003)])
-def test_a_later_budget_restores_the_full_rate_unless_the_user_chose_one(init, own_rate, rate):
+@pytest.mark.parametrize(("own_rate", "rate"), [(0.002, 0.01), (0.007, 0.01), (0.001, 0.001)])
+def test_a_later_budget_restores_the_full_rate_unless_init_never_writes_this_one(
+    init, own_rate, rate
+):
     init(write_table(3))
     with manifest.edit(Path("federation.yaml")) as found:
         found.training["spec"]["recipe"]["learningRate"] = own_rate

@@ -217,7 +217,7 @@ def _tune(
             tuning["recipe"]["learningRate"] = choose_tagger_rate(result.recipe, width)
         has_one_label = "freezeBase" in info.settings and not result.multi_label
         if has_one_label and has_full_length(tuning, records):
-            tuning["recipe"]["learningRate"] = choose_head_rate(len(result.labels))
+            tuning["recipe"]["learningRate"] = choose_head_rate(len(result.labels), sum(records))
     if info.generates:
         tuning = _merge(tuning, {"recipe": _fit_to_model(options, result, preview)})
         if is_one_model:

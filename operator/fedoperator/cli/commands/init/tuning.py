@@ -31,6 +31,7 @@ _HEAD_ROUNDS, _HEAD_STEPS = 30, 20
 FULL_HEAD_RATE = 0.01
 _LOWEST_HEAD_RATE = 0.002
 _HEAD_RATE_PER_LABEL = 1 / 8000
+_HEAD_RATE_PER_RECORD = 1 / 300_000
 
 
 def choose_tuning(recipe: str, records: Sequence[int], epsilon: float | None) -> dict[str, Any]:
@@ -124,9 +125,18 @@ def choose_lora_rate(recipe: str, width: int | None) -> float:
     return max(usual, min(_MEASURED_RATE, round(_MEASURED_RATE * MEASURED_WIDTH / width, 4)))
 
 
-def choose_head_rate(labels: int) -> float:
-    """A head with few labels gets a lower rate, or it would fit a small table's mistakes too."""
-    return min(FULL_HEAD_RATE, max(_LOWEST_HEAD_RATE, round(labels * _HEAD_RATE_PER_LABEL, 3)))
+def choose_head_rate(labels: int, records: int) -> float:
+    """A table with few labels and few records gets a lower rate, or the head would fit its mistakes
+    too. A large one needs the full rate even for two labels, if each covers many topics."""
+    rate = round(max(labels * _HEAD_RATE_PER_LABEL, records * _HEAD_RATE_PER_RECORD), 3)
+    return min(FULL_HEAD_RATE, max(_LOWEST_HEAD_RATE, rate))
+
+
+def is_lowered_head_rate(rate: object) -> bool:
+    """Whether `choose_head_rate` gives some table this rate instead of the full one."""
+    if not isinstance(rate, float):
+        return False
+    return _LOWEST_HEAD_RATE <= rate < FULL_HEAD_RATE and rate == round(rate, 3)
 
 
 def has_full_length(spec: Mapping[str, Any], records: Sequence[int]) -> bool:

@@ -15,8 +15,8 @@ from fedoperator.cli.commands.init.tuning import (
     FULL_HEAD_RATE,
     choose_alone_epochs,
     choose_curve,
-    choose_head_rate,
     choose_tuning,
+    is_lowered_head_rate,
 )
 from fedoperator.cli.commands.site.invite import conflicts
 from fedoperator.client import invited_sites, training_reader
@@ -131,7 +131,7 @@ def _undo_open_tuning(spec: Spec) -> None:
         one_model.undo(spec)
     if not recipe.get("freezeBase"):
         return
-    if recipe.get("learningRate") == choose_head_rate(len(recipe.get("labels") or ())):
+    if is_lowered_head_rate(recipe.get("learningRate")):
         recipe["learningRate"] = FULL_HEAD_RATE
     # The curve's scores now stay at the sites, so they cannot rank the models either.
     if spec.get("evaluation") and "rounds" in spec:
