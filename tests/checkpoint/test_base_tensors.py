@@ -16,7 +16,7 @@ from fedtrain.checkpoint import base_tensors
 from fedtrain.contract import SCRATCH_ENV
 from fedtrain.errors import ContractError
 from fedtrain.participant.round import trust_frozen_base
-from tests.support.releases import list_releases, unpack_release
+from tests.support.releases import LATEST, RELEASES, list_releases, unpack_release
 from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.thorough
@@ -270,10 +270,11 @@ def test_any_number_of_ranks_resumes_unless_one_has_another_base(federation, for
 
 @pytest.mark.processes
 @for_release
-@pytest.mark.parametrize("commit", list_releases())
+@pytest.mark.parametrize("commit", [RELEASES[3], RELEASES[5], LATEST])
 def test_a_released_checkpoint_resumes_and_a_rollback_gives_the_same_update(
     federation, tmp_path, commit
 ):
+    """One release stands for each behavior: formats 1 to 3, 4 and 5, and 6 onwards."""
     released = {"PYTHONPATH": unpack_release(commit, tmp_path / "released")}
     federation.exchange.publish_initial(SCRIPT, env=released)
     run_script(federation, 1, STOP="", **released)

@@ -16,7 +16,7 @@ from fedoperator.protocol import keys
 from fedoperator.runtime import local_commands, processes
 from tests.support.hf_mirror import OLD, VARIANT, Mirror
 from tests.support.models.checkpoints import a_multimodal_checkpoint
-from tests.support.releases import RELEASES, list_releases, unpack_release
+from tests.support.releases import LATEST, RELEASES, unpack_release
 
 pytestmark = [pytest.mark.release, pytest.mark.processes]
 
@@ -42,7 +42,7 @@ def write_training(folder: Path, rounds: int) -> None:
     (folder / "tiny.yaml").write_text(yaml.safe_dump_all(documents))
 
 
-@pytest.mark.parametrize("commit", [RELEASES[3], *list_releases(since=5)])
+@pytest.mark.parametrize("commit", [RELEASES[3], RELEASES[5], LATEST])
 def test_it_continues_with_a_new_agent_and_a_released_one(tmp_path, commit):
     released, port = unpack_release(commit, tmp_path / "released"), local_commands.free_port()
     # The versions fetch different files of this model, and adapt different layers by default.

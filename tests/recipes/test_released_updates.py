@@ -85,7 +85,7 @@ def describe_job(site, task, scratch, bf16):
     ("ranks", "gpus"), [(1, 0), (2, 0), pytest.param(1, 1, marks=pytest.mark.gpu)]
 )
 @pytest.mark.parametrize(
-    ("commit", "reading"), [(RELEASES[7], 4), (RELEASES[8], 5), (RELEASES[9], 6)]
+    ("commit", "reading"), [(RELEASES[7], 4), (RELEASES[8], 5), (RELEASES[9], 6), (RELEASES[10], 7)]
 )
 def test_updates_and_scores_are_identical(tmp_path, ranks, gpus, commit, reading):
     sites = {}

@@ -1,6 +1,7 @@
 """Whatever an owner does and whenever, withdrawn work stays, and other work is not lost."""
 
 import functools
+import os
 from collections.abc import Iterator
 
 import pytest
@@ -25,9 +26,10 @@ STAGES = {
     "private-resident": [Stage.BEFORE, *PRIVATE_STAGES],
 }
 SAMPLE = [("resident", 325), ("private", 739)]
-MORE = [
-    pytest.param(kind, seed, marks=for_release) for seed, kind in enumerate([*STAGES] * 5, 1000)
-]
+# Together with the sample, these try 80 of the 87 combinations of privacy, stage and action that 22
+# histories tried. `make soak` names a new one instead.
+SEEDS = [int(seed) for seed in os.environ.get("OWNER_HISTORY", "1004 1005 1007 1013").split()]
+MORE = [pytest.param([*STAGES][seed % len(STAGES)], seed, marks=for_release) for seed in SEEDS]
 
 
 @pytest.fixture

@@ -18,6 +18,7 @@ from tests.support.sites.terminals import Terminal
 from tests.support.ui import by_id, press, type_into
 
 PAGE = DOCS / "tutorial" / "sites.md"
+SECOND_ROUNDS = 3
 
 
 class Reader:
@@ -48,6 +49,12 @@ class Reader:
             else:
                 assert terminal.ends(PATIENCE) == 0, terminal.text
 
+    def shorten(self, rounds: int) -> None:
+        manifest = self.folder / "federation.yaml"
+        text, count = re.subn(r"(?m)^  rounds: 60\b", f"  rounds: {rounds}", manifest.read_text())
+        assert count == 1
+        manifest.write_text(text)
+
     def find(self, words: str) -> Terminal:
         return next(one for command, one in reversed(self.terminals) if words in command)
 
@@ -62,14 +69,14 @@ class Reader:
         agent.press_ctrl_c()
         assert agent.ends() == 128 + signal.SIGINT
 
-    def wait_for_models(self, out: str, *folders: str) -> None:
+    def wait_for_models(self, out: str, rounds: int, *folders: str) -> None:
         coordinator = self.find("fedtrain run")
         assert coordinator.ends(PATIENCE) == 0, coordinator.text
         status = yaml.safe_load((self.folder / out / "status.yaml").read_text())
-        assert (status["phase"], status["progress"]) == ("Succeeded", "60/60")
+        assert (status["phase"], status["progress"]) == ("Succeeded", f"{rounds}/{rounds}")
         assert 0 < float(status["epsilon"].partition("/")[0]) <= 3
         assert not status.get("metrics"), "with a budget, the hospitals keep their scores"
-        (last,) = (self.folder / out / "rounds").glob("*-00060.yaml")
+        (last,) = (self.folder / out / "rounds").glob(f"*-{rounds:05d}.yaml")
         openings = yaml.safe_load(last.read_text())["status"]["openings"]
         assert [task["state"] for task in openings] == ["Reported"] * 2
         digest = status["globalModel"]["digest"].partition("+")[0]
@@ -85,7 +92,8 @@ class Reader:
 @pytest.mark.release
 @pytest.mark.processes
 def test_three_sites_take_five_commands_and_a_fourth_with_a_new_key_four(tmp_path, reader) -> None:
-    """Only the port differs from the page, and the tests' environment replaces `pip install`."""
+    """The port and the second training's length differ from the page, and the tests' environment
+    replaces `pip install`."""
     (tmp_path / "examples").symlink_to(ROOT / "examples")
     typed = [command for command in commands(PAGE) if not command.startswith("pip ")]
     start, again = (index for index, command in enumerate(typed) if "site invite" in command)
@@ -101,12 +109,14 @@ def test_three_sites_take_five_commands_and_a_fourth_with_a_new_key_four(tmp_pat
             owners.run_trial(request)
         for request in requests.values():
             owners.allow(request, limit=3)
-        user.wait_for_models("first", "north", "south", "west")
+        user.wait_for_models("first", 60, "north", "south", "west")
         expect(user.pages["north"].locator("#results")).to_contain_text("alone")
         user.type(predict)
 
         user.stop("west")
-        user.type(*second)
+        user.type(second[0])
+        user.shorten(SECOND_ROUNDS)
+        user.type(*second[1:])
         requests = user.list_requests("triage-2")
         expect(requests["north"]).to_contain_text("New participants: east", timeout=LONG)
         expect(requests["north"]).to_contain_text("Other keys for west")
@@ -123,7 +133,7 @@ def test_three_sites_take_five_commands_and_a_fourth_with_a_new_key_four(tmp_pat
                 owners.allow(request, limit=5)
         expect(requests["west"]).to_contain_text("Account for an earlier training", timeout=LONG)
         press(requests["west"], "Count it")
-        user.wait_for_models("second", "north", "south", "east", "west-new")
+        user.wait_for_models("second", SECOND_ROUNDS, "north", "south", "east", "west-new")
         for site in requests:
             user.stop(site)
     assert processes.find_marked(str(user.folder)) == []

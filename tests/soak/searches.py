@@ -35,6 +35,7 @@ SEARCHES = (
     Search("rivals", "-m tests.faults --rivals {seconds}", overhead=50),
     Search("mixes", f"-m tests.faults --part 0 --doubles 5000 --mixes 5000 {_TIMED}", overhead=60),
     Search("crashes", f"-m tests.faults {_TIMED}", overhead=50),
+    Search("owners", f"-m tests.soak.owner_histories {_TIMED}", overhead=30),
     Search("properties", f"-m tests.soak.properties {_TIMED}", overhead=10),
     Search("sites", f"-m tests.support.rounds.site_histories {_TIMED}", overhead=0),
     Search("fuzz", f"-m tests.support.aggregation.fuzz {_TIMED}", overhead=0),
