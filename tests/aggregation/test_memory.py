@@ -197,6 +197,7 @@ STRATEGIES: list[dict[str, Any]] = [
 ]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "precision",
     [

@@ -160,6 +160,7 @@ def test_measured_weightings_are_the_same_in_shards(a_round: Make, said: dict[st
     assert in_shards(federation, 2, 2, **said).result["digest"] == alone.result["digest"]
 
 
+@for_release
 @pytest.mark.processes
 def test_the_safetensors_library_can_read_the_files_by_their_index(with_adam: Any) -> None:
     folder = with_adam.root / "global/1/2"
@@ -284,6 +285,7 @@ def with_a_kill(federation: Any, victim: int, at: int, names: tuple[str, ...], n
     assert not (federation.root / f"global/1/{n}").exists()
 
 
+@for_release
 @pytest.mark.processes
 @pytest.mark.parametrize(
     "point",

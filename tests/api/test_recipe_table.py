@@ -191,6 +191,7 @@ def test_context_becomes_one_argument_for_each_column(a_training) -> None:
     ]
 
 
+@pytest.mark.release
 @pytest.mark.apiserver
 async def test_the_api_server_accepts_a_thousand_labels_and_participants(a_training, transport):
     own = {"columns": {"text": "a", "label": "b"}, "labelMap": {"x": MANY_LABELS[0]}}

@@ -97,6 +97,7 @@ def test_the_api_server_accepts_a_participant_at_a_site(
         assert code == 0, reply
 
 
+@pytest.mark.release
 @pytest.mark.apiserver
 def test_a_thousand_participants_at_sites_are_accepted(a_training: Any, kubectl: Any) -> None:
     variables = [{"name": f"SITE_{n}", "value": "x"} for n in range(10)]

@@ -247,6 +247,7 @@ def test_the_images_with_torch_have_a_compiler_and_find_a_mounted_driver():
     assert "NVIDIA_VISIBLE_DEVICES" not in lines, "pods without GPUs would see all of the node's"
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_all_images_have_the_bytecode_of_the_standard_library(tmp_path):
     assert "\nFROM common AS packages\n" in DOCKERFILE

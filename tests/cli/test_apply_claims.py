@@ -103,6 +103,7 @@ def test_a_secret_is_created_once_and_replaced_only_on_request(lab: Lab) -> None
     assert stored["data"] == {"key": base64.b64encode(b"\xff").decode()}
 
 
+@pytest.mark.release
 def test_no_training_reads_a_claim_while_it_is_written(lab: Lab, monkeypatch) -> None:
     lab.apply(*FLAGS)
     write_files(Path("north"), {"more.csv": b"m"})

@@ -149,6 +149,7 @@ def test_suspend_and_resume_say_what_will_happen(place: Place, capsys: Said) -> 
     assert "has already succeeded" in capsys.readouterr().err
 
 
+@pytest.mark.release
 def test_describe_models_and_diff_show_the_rounds(place: Place, capsys: Said) -> None:
     place.fedtrain("apply", str(place.file))
     late = {"name": "hospital-b", "state": "Late", "reason": "DeadlinePassed"}

@@ -101,6 +101,7 @@ def test_without_extras_every_command_gives_its_help_or_names_the_extra(tmp_path
         assert said.startswith("usage: ") if code == 0 else "the extra [local]" in said, words
 
 
+@pytest.mark.release
 @pytest.mark.processes
 def test_with_local_every_command_gives_its_help_and_works_or_names_its_extra(tmp_path):
     rows = [f"parcel {n} is late,delivery\ninvoice {n} is wrong,billing\n" for n in range(30)]

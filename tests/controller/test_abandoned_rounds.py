@@ -11,6 +11,7 @@ pytestmark = pytest.mark.apiserver
 REFUSING = "digits-open-1-north-1"
 
 
+@pytest.mark.release
 async def test_an_operator_that_dies_after_any_write_abandons_a_round_once(harness):
     training = a_training()
     training["spec"] |= sealed(3, holders=2, quorum={"minimum": 3, "deadline": "1h"})

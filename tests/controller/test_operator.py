@@ -120,6 +120,7 @@ async def test_a_standby_takes_over_at_once_when_the_leader_ends(harness, start)
     assert second.metric("fedtrain_training_rounds") == 2, "series come back after a restart"
 
 
+@pytest.mark.release
 async def test_a_process_that_loses_the_lease_ends_and_writes_nothing_more(harness, start):
     operator = start("first")
     await until(lambda: operator.metric("fedtrain_operator_leader") == 1)
@@ -230,6 +231,7 @@ def _written_deep(kubectl, tmp_path, verb, url, document, levels):
     assert code == 0, answer[-1000:]
 
 
+@pytest.mark.release
 def test_without_an_image_it_names_the_missing_variable():
     environment = {"PYTHONPATH": f"{ROOT}/operator:{ROOT}/trainer", "PATH": os.environ["PATH"]}
     result = subprocess.run(

@@ -77,6 +77,7 @@ async def _rounds_kept(harness):
     return [r["spec"]["round"] for r in await harness.rounds()]
 
 
+@pytest.mark.release
 async def test_the_records_beyond_the_history_go_as_rounds_begin(harness):
     await harness.apply(a_training(rounds=5, history=3))
     await _to_the_end(harness, 5)
@@ -114,6 +115,7 @@ async def test_after_a_restart_records_are_asked_for_once_and_left_ones_go(harne
     assert harness.requests[f"GET {harness.path('federatedrounds')}"] == asked
 
 
+@pytest.mark.release
 async def test_an_old_record_with_another_owner_is_not_deleted(harness):
     await harness.apply(a_training(rounds=5, history=2))
     await harness.settle()
@@ -299,6 +301,7 @@ async def test_a_full_quota_is_reported_with_the_api_servers_message(harness):
     assert "exceeded quota" in status["message"]
 
 
+@pytest.mark.release
 async def test_a_job_beyond_a_quota_is_reported_and_made_once_there_is_room(harness):
     await harness.apply(a_training([f"site-{n:02}" for n in range(14)], rounds=1))
     await harness.settle()
@@ -647,6 +650,7 @@ async def test_records_that_another_operator_has_changed_are_read_again(harness)
     assert (await harness.jobs()).keys() == jobs.keys()
 
 
+@pytest.mark.release
 async def test_a_service_is_asked_for_once_and_recreated_after_a_while_or_a_restart(harness):
     await harness.apply(a_training(rounds=4))
     await _in_round(harness, 2)

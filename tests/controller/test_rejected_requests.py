@@ -66,6 +66,7 @@ async def test_a_refused_job_is_reported_for_any_code_and_does_not_stop_others(h
     assert "digits-train-1-south-1" in await harness.jobs()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("history", [pytest.param(9, marks=pytest.mark.release), 2])
 async def test_a_status_wiped_by_hand_comes_back_from_the_records(harness, history):
     await harness.apply(a_training(rounds=6, history=history))

@@ -249,6 +249,7 @@ async def test_the_exchange_is_made_on_the_node_of_the_uploaded_data(cluster):
     assert await cluster.provision(kind="local") == cluster.node("small")
 
 
+@pytest.mark.release
 async def test_no_pod_reads_a_claim_whose_upload_has_not_finished(cluster):
     await cluster.add_node("a")
     await cluster.add_claim("records", "a", **{claims.UPLOAD_ANNOTATION: "true"})
@@ -284,6 +285,7 @@ async def begin_with_held_data(cluster, cpu):
     await cluster.finish("init")
 
 
+@pytest.mark.release
 async def test_after_a_multi_attach_error_a_free_retry_runs_where_the_disk_is(cluster):
     await begin_with_held_data(cluster, cpu=3)
     assert nodes_of(await cluster.scheduled("train", 2, attempt=2)) == {"small"}
@@ -293,6 +295,7 @@ async def test_after_a_multi_attach_error_a_free_retry_runs_where_the_disk_is(cl
     assert "digits-train-1-south-1" not in await cluster.jobs()
 
 
+@pytest.mark.release
 async def test_a_node_is_required_only_while_the_disk_is_in_use_there(cluster):
     await begin_with_held_data(cluster, cpu=0.5)
     message = await cluster.says("Unschedulable", "records")
@@ -358,6 +361,7 @@ async def test_a_claim_that_only_waits_for_a_node_is_not_blamed(cluster):
     assert EXCHANGE not in await cluster.says("Unschedulable", "Insufficient cpu")
 
 
+@pytest.mark.release
 async def test_a_retry_moves_to_a_sound_node_and_still_runs_if_there_is_no_other(cluster):
     """The scheduler favors the broken node, which has the image and by far the most room."""
 

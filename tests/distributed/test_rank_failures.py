@@ -108,6 +108,7 @@ def test_a_script_may_make_the_process_group_and_wrap_the_model_itself(forked: A
         assert np.abs(update.read("0.weight")).max() > 0
 
 
+@for_release
 def test_a_failure_of_one_rank_is_the_outcome_of_all(forked: Any) -> None:
     exchange = forked
     exchange.publish_initial(script())

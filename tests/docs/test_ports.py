@@ -92,6 +92,7 @@ def test_the_schedule_continues_over_all_rounds(folder, monkeypatch):
     assert rates[-1] == 0.1
 
 
+@for_release
 def test_the_ddp_port_learns_on_two_ranks_without_a_warning(folder):
     train(folder / "ddp", "ddp", 2)
 

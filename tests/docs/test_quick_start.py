@@ -15,6 +15,7 @@ from tests.support.docs import ROOT
 EXAMPLE = ROOT / "examples" / "02-lora-llm"
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_the_quick_start_learns_every_record_and_so_warns_of_none(tmp_path: Path) -> None:
     makefile = (ROOT / "Makefile").read_text()

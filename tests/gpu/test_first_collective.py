@@ -72,6 +72,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     site.exchange.stop()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "fault",
     [

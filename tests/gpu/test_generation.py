@@ -67,6 +67,7 @@ def test_which_evaluations_exceed_the_tokens_of_a_training_pass(
     assert batches == expected
 
 
+@for_release
 def test_a_full_card_falls_back_once_and_keeps_the_finished_answers(request, capfd):
     # This model's MLP takes far more memory than its cache, from which the batches are planned.
     torch.manual_seed(0)

@@ -171,6 +171,7 @@ def test_the_check_finds_a_broken_kernel(monkeypatch, broken, problem):
     assert problem in attention_check.find_problem(*check)
 
 
+@for_release
 @pytest.mark.parametrize("working", [{"separate"}, pytest.param({"mask"}, marks=for_release)])
 def test_a_broken_kernel_falls_back_and_the_log_says_why(tmp_path, monkeypatch, capfd, working):
     monkeypatch.setattr(varlen, "varlen_attn", ignore_records)

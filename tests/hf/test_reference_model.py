@@ -118,6 +118,7 @@ def follow_guide(tmp_path, monkeypatch):
     return follow
 
 
+@pytest.mark.release
 def test_the_guide_s_dpo_after_sft_has_the_merged_model_as_its_reference(
     follow_guide, a_training, tmp_path, monkeypatch, capsys
 ):
@@ -134,6 +135,7 @@ def test_the_guide_s_dpo_after_sft_has_the_merged_model_as_its_reference(
     assert DIFFERS not in capsys.readouterr().err
 
 
+@pytest.mark.release
 def test_the_guide_s_grpo_trains_on_its_reward(follow_guide):
     before, _, model = follow_guide("grpo.py", [{"prompt": "w5 ", "answer": "w7"}] * 2)
     assert 0 < before["reward"] < 1

@@ -176,6 +176,7 @@ def test_a_change_without_effect_is_refused_before_anything_is_spent(
     assert not list(federation.scratch.rglob("ledger.json"))
 
 
+@pytest.mark.release
 def test_a_change_inside_an_argument_or_in_a_copy_of_the_arguments_is_seen(train):
     def split(trainer):
         trainer.args.accelerator_config.split_batches = True

@@ -38,6 +38,7 @@ def write_records(file, words):
     file.write_text("".join(json.dumps(row) + "\n" for row in rows))
 
 
+@pytest.mark.release
 def test_a_member_without_a_scratch_claim_gets_its_own_model(tmp_path, monkeypatch, capfd):
     from tests.support.recipes import sft
 

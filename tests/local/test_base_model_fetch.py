@@ -317,6 +317,7 @@ def test_validate_and_plan_fetch_nothing(
     assert hub.downloads == []
 
 
+@pytest.mark.release
 @pytest.mark.processes
 def test_scripts_get_the_model_and_their_data_and_a_run_continues_offline(
     hub: Mirror, federation: Any

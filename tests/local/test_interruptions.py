@@ -36,6 +36,7 @@ def hold_round(federation: Any) -> Path:
     return hold
 
 
+@pytest.mark.release
 def test_a_stopped_run_leaves_no_process_says_how_to_continue_and_counts_no_failure(
     federation: Any,
 ) -> None:
@@ -58,6 +59,7 @@ def test_a_stopped_run_leaves_no_process_says_how_to_continue_and_counts_no_fail
     assert [p["state"] for p in federation.records[1]["status"]["participants"]] == ["Accepted"]
 
 
+@pytest.mark.release
 def test_a_run_that_is_resumed_years_later_misses_no_deadline(federation: Any) -> None:
     federation.of({"a": []}, rounds=1, quorum={"deadline": "1h", "onMiss": "Fail"})
     hold = hold_round(federation)

@@ -35,6 +35,7 @@ def test_a_taken_folder_blocks_and_another_one_gets_the_files_of_an_export(tmp_p
     assert "no claim modles" in again.stdout + again.stderr
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_a_training_without_rounds_writes_a_finished_model_in_another_way(tmp_path):
     first = Federation(tmp_path).of({"a": []}, rounds=1, output={"claimName": "models"})

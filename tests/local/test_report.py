@@ -113,6 +113,7 @@ def test_a_reader_finds_the_figures_of_the_status_and_chooses_rounds(
     assert reader.complaints == []
 
 
+@for_release
 def test_pointer_and_keys_tell_exact_figures(reader: Reader, lived: Any) -> None:
     losses = [r["status"]["metrics"]["loss"] for r in lived.records[1:]]
     with reader.reading((lived.folder / "linear.html").as_uri()) as page:
@@ -151,6 +152,7 @@ def test_light_and_dark_follow_the_system_until_a_reader_chooses(
     assert reader.complaints == []
 
 
+@for_release
 def test_folded_plots_are_drawn_for_the_printer(reader: Reader, lived: Any) -> None:
     count = """() => addEventListener("beforeprint", () => {
         window.printed = [...document.querySelectorAll(".plot")].map(
@@ -190,6 +192,7 @@ def test_hostile_texts_are_read_and_never_run(reader: Reader, tmp_path: Path) ->
     assert reader.complaints == []
 
 
+@for_release
 def test_metrics_may_have_any_name_and_any_size(reader: Reader, tmp_path: Path) -> None:
     """Metrics may have the names of JavaScript's properties, and values that no plot can show."""
     extremes = {"constructor": 1.5, "toString": 1e300, "__proto__": 1.0}

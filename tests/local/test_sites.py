@@ -201,6 +201,7 @@ def test_a_training_ends_without_a_site_that_failed_and_the_site_hears_it(sites:
     assert answers[-1]["work"] == {}
 
 
+@for_release
 def test_an_idle_site_hears_of_an_end_that_comes_between_two_of_its_polls(sites: AtSites) -> None:
     sites.write(rounds=1)
     process = sites.federation.start(*sites.listen, "--wait-for-sites=5s")

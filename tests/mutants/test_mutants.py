@@ -93,6 +93,7 @@ def run_mutants(source: Path, tests: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.release
 @pytest.mark.processes
 def test_caches_hide_no_mutant_and_a_failure_of_its_own_catches_none(source) -> None:
     ended = run_mutants(source, SHOP_TESTS)

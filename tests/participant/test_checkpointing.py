@@ -255,6 +255,7 @@ if ranks.rank == 0:
 """
 
 
+@for_release
 def test_sharded_parameters_and_states_are_found_again_by_any_number_of_ranks(
     attempts: Attempts, exchange: Any
 ) -> None:

@@ -356,6 +356,7 @@ def test_a_compiled_step_is_not_compiled_again(tmp_path):
     assert play(script, tmp_path, "Resident").warnings == []
 
 
+@for_release
 @pytest.mark.processes
 @pytest.mark.parametrize(
     ("pods", "cases"),

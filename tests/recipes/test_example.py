@@ -21,6 +21,7 @@ def test_the_tutorial_shows_the_file_of_the_example():
     assert (ROOT / title).read_text() == text
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # of simple-icd-10-cm
 def test_no_hospital_trains_on_a_category_that_is_tested():

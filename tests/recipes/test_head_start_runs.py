@@ -105,6 +105,7 @@ def train_alone(folder, out, *words, ranks, fsdp=False, **spec):
     return read_model(folder / out, 4) - read_model(folder / out, 0)
 
 
+@for_release
 @pytest.mark.parametrize(
     "fsdp", [True, pytest.param(False, marks=for_release)], ids=["fsdp", "LoRA with DDP"]
 )

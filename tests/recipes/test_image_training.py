@@ -81,6 +81,7 @@ def test_the_first_loss_is_that_of_trl(site, tmp_path):
     assert site.exchange.receipt(task).metrics["loss"] == pytest.approx(loss, abs=1e-4)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("site", some(FAMILIES, of=2), indirect=True)
 @pytest.mark.parametrize("shuffled", [False, pytest.param(True, marks=for_release)])
 def test_a_task_is_learned_only_if_the_images_tell_the_answer(
@@ -115,6 +116,7 @@ def test_the_vision_tower_and_its_projector_stay_frozen(site):
     assert [name for name in changed if "vis" in name or "projector" in name] == []
 
 
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.parametrize("fsdp", [pytest.param(False, marks=for_release), True])
 def test_two_ranks_of_which_one_has_only_text_take_the_steps_of_one(site, fsdp):
@@ -135,6 +137,7 @@ def test_two_ranks_of_which_one_has_only_text_take_the_steps_of_one(site, fsdp):
     assert together == pytest.approx(alone, rel=1e-5)
 
 
+@pytest.mark.release
 def test_an_interrupted_round_ends_with_the_same_update(gemma):
     gemma.begin("--images", "--lora")
     whole, broken, resumed = (gemma.task(1, n, steps=5, batchSize=2) for n in (1, 2, 3))

@@ -104,6 +104,7 @@ def test_the_owner_reads_the_passages_and_only_figures_leave(tmp_path, notes, re
     assert source.name not in {path.name for path in outside}
 
 
+@for_release
 @pytest.mark.parametrize("ranks", [1, pytest.param(2, marks=for_release)])
 def test_a_standard_sentence_neither_hides_a_recital_nor_counts_as_one(tmp_path, notes, ranks):
     standard = " ".join(f"w{word}" for word in random.Random(1).choices(range(5, 20), k=30))

@@ -128,6 +128,7 @@ def compute_margins(folder):
     return torch.tensor(margins)
 
 
+@pytest.mark.release
 def test_validate_knows_its_setting_and_columns(copy):
     copy.write()
     copy.run("validate", "tiny.yaml")
@@ -141,6 +142,7 @@ def test_validate_knows_its_setting_and_columns(copy):
         assert said in done.stdout + done.stderr
 
 
+@pytest.mark.release
 def test_plan_prices_a_pair_as_two_rows_of_a_language_model(copy):
     sizes = {"hidden_size": 2048, "num_hidden_layers": 16, "num_attention_heads": 16}
     transformers.LlamaConfig(**sizes, vocab_size=128_000).save_pretrained(copy.folder / "large")

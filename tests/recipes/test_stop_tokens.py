@@ -233,6 +233,7 @@ def test_a_record_that_was_cut_does_not_count_as_right(site, tmp_path, missing, 
     assert (metrics["loss"] < 0.1, metrics["accuracy"]) == (True, accuracy)
 
 
+@for_release
 def test_a_split_conversation_counts_once_and_is_right_only_as_a_whole(site, tmp_path):
     save_base(site, template=read_template("olmo3_think"))
     chats = [a_chat("fever", "rest", "cough", last) for last in ("rest", "ice")]

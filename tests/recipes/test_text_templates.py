@@ -269,6 +269,7 @@ def test_a_question_fills_the_only_placeholder(tmp_path, monkeypatch, predict):
     assert asked == [("w9 w5", None)]
 
 
+@pytest.mark.release
 @pytest.mark.processes
 def test_an_exam_has_one_prompt_from_init_over_a_site_to_the_card(tmp_path, monkeypatch, predict):
     tokenizer = make_tokenizer()

@@ -105,6 +105,7 @@ def test_the_list_knows_each_offence(name) -> None:
     assert name in list(offences(pod))
 
 
+@pytest.mark.release
 @pytest.mark.apiserver
 async def test_the_api_server_says_the_same_of_two_hundred_pods(transport) -> None:
     api: ApiSession = transport

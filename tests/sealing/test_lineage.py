@@ -158,6 +158,7 @@ def test_a_missing_manifest_is_not_taken_for_an_abandoned_round(trained):
     assert run_verify(trained) == 1
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_abandoned_rounds_leave_gaps_in_the_lineage(federation):
     one = federation(NAMES, SHAPES, holders=2)

@@ -165,6 +165,7 @@ def hospital(tmp_path: Path) -> Iterator[Hospital]:
         yield made
 
 
+@for_release
 def test_the_manuals_slurm_job_ends_with_the_training(tmp_path: Path, capfd) -> None:
     hospital = Hospital(tmp_path)
     script = SCRIPT.replace("+= 1", '+= int(os.environ["OMP_NUM_THREADS"])')

@@ -15,7 +15,7 @@ from benchmarks import peers
 from fedtrain.strategies import Array, create_strategy
 from tests.support.strategies.rounds_in_memory import initial, reduce_by, reduced, updates
 
-pytestmark = pytest.mark.processes  # the first run downloads Flower
+pytestmark = [pytest.mark.release, pytest.mark.processes]  # the first run downloads Flower
 
 SEEDS = range(20)
 app: Any = None
@@ -77,7 +77,6 @@ def test_fedavgm_is_flowers_for_several_rounds(seed: int) -> None:
         assert np.allclose(model, flowers, rtol=1e-5, atol=1e-4)
 
 
-@pytest.mark.release
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_median_is_flowers(seed: int) -> None:
     deltas = updates(seed, 1 + seed)
@@ -85,7 +84,6 @@ def test_the_median_is_flowers(seed: int) -> None:
     assert np.allclose(reduce_by({"name": "Median"}, deltas), flowers, rtol=1e-6, atol=1e-7)
 
 
-@pytest.mark.release
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_trimmed_mean_is_flowers(seed: int) -> None:
     """Flower trims a share of the clients at each end, and rounds the number of trimmed clients

@@ -54,6 +54,7 @@ def test_it_takes_the_same_steps_as_in_coordinates(
     assert np.allclose(result, expected, rtol=1e-5, atol=5e-7)
 
 
+@pytest.mark.release
 @settings(deadline=None, max_examples=10)
 @given(seed=SEEDS, samples=st.lists(st.integers(1, 9), min_size=3, max_size=8))
 def test_it_is_as_good_as_many_iterations_from_the_mean(seed: int, samples: list[int]) -> None:

@@ -44,6 +44,7 @@ def a_step(number: int) -> run_data.Step:
     return run_data.Step(number=number, at=NOON, values=values, tags={})
 
 
+@for_release
 def test_a_run_has_the_values_of_its_records(tracked: Federation, client: Any) -> None:
     (run,) = runs(client, "lines")
     records = {record["spec"]["round"]: record["status"] for record in tracked.records}
@@ -271,6 +272,7 @@ def a_long_life(out: Path, folder: Path, *, rounds: int) -> Path:
     return folder
 
 
+@for_release
 def test_runs_are_sorted_by_the_models_that_they_deliver(client: Any, server: str) -> None:
     clusters = {
         "peaked": finish_flawed(),

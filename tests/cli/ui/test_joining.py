@@ -15,6 +15,7 @@ from tests.support.sites.terminals import PATIENCE, Terminal
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.release
 def test_one_link_names_who_has_not_joined_and_then_shows_the_training(tmp_path, monkeypatch):
     def join(name: str) -> None:
         (tmp_path / name).mkdir()

@@ -49,6 +49,7 @@ def test_the_menus_have_the_columns_of_a_file_with_semicolons(page, tmp_path):
     assert 'value="Anliegen"' in page.render()
 
 
+@pytest.mark.release
 def test_a_new_server_offers_the_settings_of_the_trial(site, page, tmp_path):
     data = write_tickets(tmp_path / "data", "Text,Queue,kunde")
     typed = {"person": "kunde", "column_text": "Text", "labels": "Karte=cards"}

@@ -232,6 +232,7 @@ def test_a_second_agent_is_refused_and_ctrl_c_ends_the_first_even_if_the_gateway
     assert "run the same command again to resume" in agent.said
 
 
+@pytest.mark.release
 @pytest.mark.real_python
 @pytest.mark.linux
 def test_a_full_disk_ends_the_agent_with_a_message(agent: Agent) -> None:

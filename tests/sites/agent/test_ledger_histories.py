@@ -61,7 +61,7 @@ def play(site):
         yield "side by side" if len(site.processes) > 1 else ""
 
 
-@pytest.mark.parametrize("count", [200, pytest.param(1000, marks=for_release)])
+@pytest.mark.parametrize("count", [60, pytest.param(1000, marks=for_release)])
 def test_every_step_is_charged_and_the_limit_holds(count, tmp_path, monkeypatch):
     seen = Counter()
     for seed in range(count):

@@ -214,6 +214,7 @@ def test_the_shorter_idle_limit_ends_the_script(
     assert site.train(2) != first
 
 
+@for_release
 @pytest.mark.real_python
 @pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGINT, marks=for_release)])
 def test_a_script_that_ignores_sigterm_ends_with_its_agent(site: Site, number: int) -> None:

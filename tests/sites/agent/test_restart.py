@@ -29,6 +29,7 @@ def refuse_updates(request: Request) -> int | None:
     return 403 if "-train-" in request.path and "/output" in request.path else None
 
 
+@pytest.mark.release
 @pytest.mark.real_python
 @pytest.mark.parametrize("saw_the_end", [True, False])
 def test_a_new_agent_sends_the_update_that_a_killed_one_left(

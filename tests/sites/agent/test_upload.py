@@ -131,6 +131,7 @@ def test_a_proxy_that_accepts_1_mib_gets_pieces_of_1_mib(
         assert probe <= 2 * MIB
 
 
+@pytest.mark.release
 def test_an_upload_survives_a_killed_gateway(coordinator: Coordinator, tmp_path: Path) -> None:
     size = 3 * MAX_CHUNK_BYTES
     update = Update(coordinator, tmp_path, size)
@@ -177,6 +178,7 @@ def test_an_upload_stops_while_its_key_is_unknown(
     update.arrived(sending)
 
 
+@pytest.mark.release
 def test_the_next_agent_continues_the_upload_of_a_stopped_agent(
     coordinator: Coordinator, tmp_path: Path, release
 ) -> None:

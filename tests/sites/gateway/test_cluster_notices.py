@@ -33,6 +33,7 @@ async def wait_for_notices(gateway: ClusterGateway, *states: tuple[str, str]) ->
     return (await until(find))[0]
 
 
+@for_release
 async def test_a_site_is_asked_while_another_participant_makes_the_initial_model(harness, gateway):
     training = with_sites("north", others=("south",), rounds=1)
     training["spec"]["participants"].reverse()

@@ -152,6 +152,7 @@ def test_a_gateway_that_ends_answers_all_waiting_sites(
     coordinator.start()
 
 
+@pytest.mark.release
 @pytest.mark.linux
 def test_a_gateway_ends_with_its_run(tmp_path: Path) -> None:
     run = Coordinator(tmp_path / "run")  # the test starts the run's gateway itself
@@ -193,6 +194,7 @@ def test_an_unknown_path_is_refused_with_a_reason(coordinator: Coordinator, nort
     assert (answer.status, answer.json["reason"]) == (405, "MethodNotAllowed")
 
 
+@pytest.mark.release
 @pytest.mark.linux
 async def test_500_sites_wait_at_once(coordinator: Coordinator) -> None:
     sites = [f"site-{number}" for number in range(500)]

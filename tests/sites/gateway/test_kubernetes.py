@@ -147,6 +147,7 @@ async def test_withdrawn_work_is_not_wanted(harness, gateway, tmp_path):
     assert gateway.stop() == os.EX_OK
 
 
+@pytest.mark.release
 async def test_a_report_arrives_although_somebody_else_has_changed_the_job(
     harness, gateway, tmp_path
 ):
@@ -158,6 +159,7 @@ async def test_a_report_arrives_although_somebody_else_has_changed_the_job(
     assert await progress(harness, NORTH) == Progress(state="Ready")
 
 
+@pytest.mark.release
 async def test_an_offer_of_another_version_fails(harness, gateway):
     await harness.apply(with_sites("north"))
     await harness.settle()

@@ -27,6 +27,7 @@ __all__ = ["account", "gateway"]  # fixtures
 pytestmark = pytest.mark.apiserver
 
 
+@pytest.mark.release
 async def test_apply_registers_the_keys_before_it_creates_the_training(
     gateway, kubectl, tmp_path, capsys
 ):
