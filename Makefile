@@ -197,6 +197,7 @@ test-weekly: ## The tests outside the gate, which take hours; CONTRIBUTING.md sa
 
 # These tests are about a program's start, among other things, so the gate does not fork them.
 STARTING = tests/cli tests/docs
+PORTS = tests/docs/test_ports.py # an exception: it starts dozens of ranks only to compare their models
 # The release tests of these places are weekly ones.
 SHARES = tests/shares
 OTHER_IMPLEMENTATIONS = $(addprefix tests/strategies/test_against_,byzfl.py flower.py)
@@ -209,11 +210,13 @@ GATE_CLUSTER = $(addprefix tests/e2e/test_,readme.py digits.py private.py sealed
 RELEASE_HERE = release and not cluster and not gpu
 TEST_ON_CLUSTER = workers=$$($(PYTHON) -m devcluster.disk) && $(TEST) -n $$workers -m "release and cluster"
 
-test-release-tests: $(addprefix test-release-tests.,forking starting rest)
+test-release-tests: $(addprefix test-release-tests.,forking starting ports rest)
 test-release-tests.forking: tools $(KERNEL)
 	$(TEST) -n 2 -m "$(RELEASE_HERE)" $(FORKING)
 test-release-tests.starting: tools $(KERNEL)
-	$(TEST_UNFORKED) -n 2 -m "$(RELEASE_HERE)" $(STARTING)
+	$(TEST_UNFORKED) -n 2 -m "$(RELEASE_HERE)" $(STARTING) --ignore=$(PORTS)
+test-release-tests.ports: $(KERNEL)
+	$(TEST) -n 0 -m "$(RELEASE_HERE)" $(PORTS)
 test-release-tests.rest: tools proxies $(KERNEL)
 	$(TEST) -n 3 -m "$(RELEASE_HERE)" $(addprefix --ignore=,$(FORKING) $(STARTING)) $(NOT_WEEKLY)
 test-release-gpu: tools $(KERNEL)

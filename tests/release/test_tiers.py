@@ -62,7 +62,7 @@ class Checkout:
 
 
 BUILD = ["wheel", "sbom", "chart", "wheel"]
-STEPS = 6
+STEPS = 7
 """The runs of pytest in the parts that have several."""
 
 
