@@ -240,9 +240,10 @@ test-weekly-cluster: tools
 WARNINGS_lowest = -W "ignore:TypedStorage is deprecated:UserWarning" \
 	-W "ignore::pyparsing.warnings.PyparsingDeprecationWarning"
 # Files whose release tests also depend on the versions of libraries, or on that of Kubernetes.
-OF_LIBRARIES = tests/tracking/test_mlflow.py tests/hf/test_other_tools.py tests/recipes/test_templates.py
-OF_KUBERNETES = $(addprefix tests/controller/test_,operator.py remote_jobs.py volumes.py) \
-	tests/sites/*/test_kubernetes*.py
+OF_LIBRARIES = tests/tracking/test_mlflow.py tests/recipes/test_templates.py \
+	$(addprefix tests/hf/test_,other_tools.py reference_model.py round_arguments.py)
+OF_KUBERNETES = $(addprefix tests/controller/test_,operator.py reconcile.py remote_jobs.py volumes.py) \
+	tests/resources/test_pod_security.py tests/sites/*/test_kubernetes*.py
 # Tests with the oldest or the newest dependencies. Importing those is part of the subject, so no
 # program is forked. A test that hangs prints its stack and fails after 15 minutes.
 TEST_VERSIONS = venv=$$($(PYTHON) .ci/venv dev $*) && PATH="$$venv/bin:$$PATH" OMP_NUM_THREADS=1 \
