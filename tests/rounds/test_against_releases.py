@@ -31,41 +31,51 @@ class Intended:
     """Histories in which this version is worse than a release on purpose, and why."""
 
     release: str
-    loss: str
-    seeds: list[int]
+    seeds: dict[str, list[int]]
+    """For each kind of loss, the histories that have it."""
     reason: str
 
 
 INTENDED = [
     Intended(
         V0_8,
-        FEWER_IN_ALL,
-        [2, 11, 28, 43, 46, 53, 76, 78, 80, 101, 165, 184],
-        "A member that is absent when its round begins misses that round, which waits for only one "
-        "deadline after its quorum. 0.8.0 stopped and restarted the slow members in every round, "
-        "which gave the absent one time to return and catch up.",
+        {FEWER_IN_ALL: [2, 11, 43, 46, 80, 165, 184]},
+        "A member that is absent when its round begins misses that round, which no longer waits as "
+        "long. 0.8.0 stopped and restarted the slow members in every round, which gave the absent "
+        "one time to return and catch up.",
     ),
     Intended(
         V0_8,
-        FEWER_IN_ALL,
-        [63, 79, 100, 137, 159],
-        "In round 1, the others are stopped at the first deadline, and are not invited again while "
-        "an absent member can still meet the quorum. That member then has the shared limit, so it "
-        "meets the quorum before they can finish. In 0.8.0, it was stopped too, and all restarted.",
+        {FEWER_IN_ALL: [28, 63, 76, 79, 100, 137, 159], FEWER_OF_A_MEMBER: [28, 76]},
+        "In round 1, those that are stopped at the first deadline are not invited again while a "
+        "member that is absent or waits for a node can still meet the quorum. That member then has "
+        "the shared limit, and meets it. In 0.8.0, it was stopped too, and all restarted. "
+        "In 28 and 76, north misses a second round by being absent.",
+    ),
+    Intended(
+        V0_8,
+        {FEWER_IN_ALL: [78, 131], FEWER_OF_A_MEMBER: [78, 131]},
+        "A member gets its node only when the quorum is met, and needs more than the two deadlines "
+        "that it then has. 0.8.0 stopped everybody after each deadline, so they shared the nodes.",
+    ),
+    Intended(
+        V0_8,
+        {SLOWER: [130]},
+        "Five members train in three waves on two nodes, and the last one leaves a node idle. "
+        "0.8.0 filled both nodes by stopping each member 15 times, which needs checkpoints.",
     ),
     Intended(
         V0_9,
-        MORE_LOST_ATTEMPTS,
-        [18, 80, 110, 128, 197],
-        "A member that starts 90 minutes late is stopped, because the others have met the quorum. "
-        "0.9.0 had dropped those others from the training, so its round had to wait.",
+        {SLOWER: [37, 70, 78, 131]},
+        "Members that take turns on the nodes now finish, or try for up to two deadlines. "
+        "0.9.0 was faster because it dropped them from the training.",
     ),
     Intended(
         V0_9,
-        FEWER_OF_A_MEMBER,
-        [18],
-        "North misses one round in that way, and another by needing 121 minutes of its 120. "
-        "0.9.0 had to wait for it, because it accepted no update of east, which now has five.",
+        {FEWER_OF_A_MEMBER: [28, 76, 78], MORE_LOST_ATTEMPTS: [78, 80]},
+        "The one member that 0.9.0 kept in the training, and that every round had to wait for, now "
+        "misses rounds for the reasons above, because the others meet the quorum. The training "
+        "gets 8 to 18 updates instead of 6 to 8.",
     ),
 ]
 
@@ -80,7 +90,10 @@ play_version = functools.cache(release_comparison.play_version)
 )
 def test_no_history_is_worse_than_with_a_release_unless_that_is_intended(release, seeds):
     listed = [one for one in INTENDED if one.release == release]
-    intended = {(seed, one.loss) for one in listed for seed in one.seeds if seed in seeds}
+    intended = set()
+    for one in listed:
+        for loss, its_seeds in one.seeds.items():
+            intended |= {(seed, loss) for seed in its_seeds if seed in seeds}
     assert find_losses(play_version(release, seeds), play_version(None, seeds)) == intended
 
 

@@ -83,14 +83,22 @@ def test_members_that_are_all_a_little_slow_lose_one_attempt_and_no_update():
     assert outcome.lost_attempts == dict.fromkeys(NAMES, 1)
 
 
-def a_round_in_which_north_has_earned(hours):
-    """Round 2 of three members with a quorum of two, all of which have just started."""
-    cluster = a_cluster(3, quorum=QUORUM).in_round(2)
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_slow_members_that_take_turns_stay_in_the_training(nodes):
+    minutes = {name: [70 + 2 * number] * 4 for number, name in enumerate(NAMES)}
+    outcome = play(History(minimum=2, minutes=minutes, checkpoint_every=1, nodes=nodes))
+    # Those that had a node first are stopped in round 1, when nobody has more time yet.
+    assert sorted(outcome.updates.values()) == [3] * nodes + [4] * (5 - nodes)
+
+
+def a_round_in_which_north_has_earned(hours, starting=NAMES[:3], quorum=QUORUM):
+    """Round 2 of three members, of which some have just started."""
+    cluster = a_cluster(3, quorum=quorum).in_round(2)
     rnd = cluster.round()
     status = rnd.status.replace(time_limits={"north": hours * 3600.0})
     cluster.rounds[rnd.name] = rnd.replace(status=status)
-    for key in cluster.active_tasks():
-        cluster.mark_ready(key)
+    for name in starting:
+        cluster.mark_ready(cluster.task(name))
     return cluster.settle()
 
 
@@ -110,6 +118,36 @@ def test_another_member_has_that_limit_until_one_deadline_after_the_quorum(
     assert cluster.last_plan.wake_at == start + timedelta(minutes=late_after)
     cluster.now = cluster.last_plan.wake_at
     assert cluster.settle().participant("east").state == "Late"
+
+
+@pytest.mark.parametrize(("quorum_after", "minutes"), [(20, 80), (200, 120)])
+def test_a_late_starter_has_as_long_as_the_others_but_at_most_two_deadlines(quorum_after, minutes):
+    cluster = a_round_in_which_north_has_earned(hours=4, starting=["north", "south"])
+    cluster.advance_time(minutes=quorum_after)
+    cluster.succeed(cluster.task("north"))
+    cluster.succeed(cluster.task("south"))
+    cluster.settle().advance_time(minutes=30)
+    cluster.mark_ready(cluster.task("east"))
+    assert cluster.settle().last_plan.wake_at == cluster.now + timedelta(minutes=minutes)
+
+
+def test_one_hang_does_not_exclude_a_member_that_only_shares_the_longest_limit():
+    cluster = a_round_in_which_north_has_earned(hours=10, quorum=QUORUM | {"minimum": 3})
+    cluster.advance_time(hours=9)
+    cluster.succeed(cluster.task("north"))
+    cluster.succeed(cluster.task("east"))
+    cluster.settle().advance_time(hours=1)
+    assert cluster.settle().participant("south").state == "Late"
+    cluster.advance_time(minutes=5)
+    assert cluster.settle().task("south").attempt == 2
+
+
+def test_a_removed_member_takes_its_limit_with_it():
+    cluster = a_round_in_which_north_has_earned(hours=4)
+    cluster.edit_spec(participants=[{"name": "south"}, {"name": "east"}]).settle()
+    assert cluster.training.status.reason != "DeadlineExtended"
+    cluster.advance_time(hours=1)
+    assert cluster.settle().participant("south").state == "Late"
 
 
 def test_the_status_blames_only_the_member_that_has_earned_the_limit():

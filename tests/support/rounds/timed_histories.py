@@ -37,12 +37,14 @@ class History:
         minutes: How long each member trains in each round.
         absences: For how long a member's pods cannot start, from its invitation to a round.
         checkpoint_every: How often a script saves its progress, if it does.
+        nodes: How many members can train at once.
     """
 
     minimum: int
     minutes: dict[str, list[int]]
     absences: dict[tuple[str, int], int] = field(default_factory=dict)
     checkpoint_every: int | None = None
+    nodes: int = len(NAMES)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,6 +79,7 @@ def draw_history(seed: int) -> History:
         minutes=minutes,
         absences=absences,
         checkpoint_every=chance.choice([1, 10, 10, None]),
+        nodes=chance.randint(2, len(names) - 1) if chance.random() < 0.15 else len(names),
     )
 
 
@@ -118,10 +121,15 @@ class Player:
 
     def _start_tasks(self) -> None:
         cluster = self.cluster
-        for key in cluster.active_tasks():
-            if key not in self._started_at and cluster.now >= self._find_return(key):
+        for key in list(cluster.jobs):  # in the order of their creation
+            is_waiting = key not in self._started_at and not cluster.jobs[key].finished
+            if not is_waiting or cluster.now < self._find_return(key):
+                continue
+            if len(self._started_at) < self.history.nodes:
                 cluster.mark_ready(key)
                 self._started_at[key] = cluster.now
+            else:
+                cluster.fail_to_start(key, "Unschedulable")
         cluster.settle()
 
     def _find_return(self, key: AttemptKey) -> datetime:
@@ -145,7 +153,7 @@ class Player:
             moments.append(self._find_end(key) if is_running else self._find_return(key))
         if wake_at is not None:
             moments.append(now + MINUTE * max(1, -((now - wake_at) // MINUTE)))
-        return moments
+        return [moment for moment in moments if moment > now]
 
 
 def play(history: History) -> Outcome:

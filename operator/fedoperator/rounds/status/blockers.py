@@ -185,7 +185,7 @@ def _check_extra_time(context: Context, rounds: Rounds) -> _Delay | None:
     is_awaited = current.quorum_at is None and any(task.is_live for task in current.participants)
     if limit is None or not is_awaited:
         return None
-    limits = current.time_limits or {}
+    limits = extra_time.list_limits(current)
     slowest = max(limits, key=limits.__getitem__)
     text = (
         f"participant {slowest} needed more time, so each one may take "
