@@ -178,7 +178,7 @@ test-gpu: $(KERNEL) ## All GPU tests, on this machine's GPUs or else on simulate
 # --keep-going runs the later ones after a failure.
 RELEASE_PARTS = tests gpu newest cluster
 WEEKLY_PARTS = lowest newest older newer shares strategies tools cluster
-CHECK_PART = $(if $(filter-out $(1),$(basename $(PART))),$(error PART=$(PART) is not one of: $(1)))
+CHECK_PART = $(if $(filter-out $(1),$(PART)),$(error PART=$(PART) is not one of: $(1)))
 RUN_PARTS = $(call CHECK_PART,$(1))--keep-going $(addprefix $@-,$(or $(PART),$(1)))
 .PHONY: $(addprefix test-release-,$(RELEASE_PARTS)) $(addprefix test-weekly-,$(WEEKLY_PARTS))
 

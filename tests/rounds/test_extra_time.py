@@ -45,7 +45,7 @@ def test_the_readme_loses_one_attempt_in_ten_rounds_of_70_minutes():
     assert world.stopped == [FIRST_ATTEMPT]
     assert "raise spec.quorum.deadline" in world.messages["QuorumMissed"]
     assert "quorum.minimum" not in world.messages["QuorumMissed"]
-    assert "may take 2h" in world.messages["DeadlineExtended"]
+    assert "may take up to 2h" in world.messages["DeadlineExtended"]
 
 
 def test_the_retries_stop_at_ten_deadlines_until_the_user_follows_the_advice():

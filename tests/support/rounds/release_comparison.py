@@ -1,7 +1,7 @@
 """Compares what two versions of the operator make of the same timed histories.
 
-`python -m tests.support.rounds.release_comparison OLD [NEW]` compares two commits, or a commit and
-this checkout. It prints every history in which the new version is worse, whether or not
+`python -m tests.support.rounds.release_comparison [OLD [NEW]]` compares two commits, by default the
+last release and this checkout. It prints every history in which the new version is worse, even if
 tests/rounds/test_against_releases.py lists it as intended.
 """
 
@@ -14,7 +14,7 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.support.releases import unpack_release
+from tests.support.releases import LATEST, unpack_release
 from tests.support.rounds import timed_histories
 from tests.support.rounds.timed_histories import DEADLINE, ROUNDS, Outcome, draw_history, play
 
@@ -61,7 +61,7 @@ def find_losses(old: dict[int, Outcome], new: dict[int, Outcome]) -> set[tuple[i
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("old", help="the commit to compare with")
+    parser.add_argument("old", nargs="?", default=LATEST, help="a commit; default: %(default)s")
     parser.add_argument("new", nargs="?", help="another commit instead of this checkout")
     parser.add_argument("--seeds", nargs="+", type=int, default=ALL_SEEDS, help="default: 0 to 199")
     given = parser.parse_args()

@@ -188,9 +188,9 @@ def _check_extra_time(context: Context, rounds: Rounds) -> _Delay | None:
     limits = extra_time.list_limits(current)
     slowest = max(limits, key=limits.__getitem__)
     text = (
-        f"participant {slowest} needed more time, so each one may take "
-        f"{extra_time.format_limit(limit)} until the quorum is met; raise spec.quorum.deadline to "
-        "that if it is always slow"
+        f"participant {slowest} was too slow for quorum.deadline, so each participant may take "
+        f"up to {extra_time.format_limit(limit)}; raise spec.quorum.deadline to that if it is "
+        "always slow"
     )
     return _Delay(reason="DeadlineExtended", message=text)
 
