@@ -270,11 +270,12 @@ def test_any_number_of_ranks_resumes_unless_one_has_another_base(federation, for
 
 @pytest.mark.processes
 @for_release
-@pytest.mark.parametrize("commit", [RELEASES[3], RELEASES[5], LATEST])
+@pytest.mark.parametrize("commit", [RELEASES[1], RELEASES[3], RELEASES[5], LATEST])
 def test_a_released_checkpoint_resumes_and_a_rollback_gives_the_same_update(
     federation, tmp_path, commit
 ):
-    """One release stands for each behavior: formats 1 to 3, 4 and 5, and 6 onwards."""
+    """One release stands for each behavior: formats 1 to 3, 4 and 5, and 6 onwards. The first one
+    also wrote no fingerprint of the base model."""
     released = {"PYTHONPATH": unpack_release(commit, tmp_path / "released")}
     federation.exchange.publish_initial(SCRIPT, env=released)
     run_script(federation, 1, STOP="", **released)
