@@ -1772,6 +1772,15 @@ spec:
                       type: object
                       additionalProperties:
                         type: number
+                    interruptedAt:
+                      format: date-time
+                      type: string
+                      description: When it first failed or lost its pods, after which it is retried
+                        for one quorum.deadline.
+                    awaySince:
+                      format: date-time
+                      type: string
+                      description: Since when its site has been away while it runs.
                   type: object
                 maxItems: 1000
                 type: array

@@ -96,12 +96,12 @@ def test_failed_participants_are_reported_and_the_training_succeeds():
     assert cluster.training.status.personalized["accuracy"].worst.name == "east"
 
 
-def test_no_participant_delays_it_beyond_the_deadline():
+def test_no_participant_delays_it_for_ever():
     cluster = at_the_last_phase(quorum={"minimum": 1, "deadline": "10m"})
     cluster.succeed(cluster.task("north", Role.PERSONALIZE))
     cluster.mark_ready(cluster.task("south", Role.PERSONALIZE))
     cluster.settle()
-    cluster.advance_time(minutes=11)
+    cluster.advance_time(minutes=101)
     assert [key.participant for key in cluster.settle().active_tasks()] == ["east"]
     cluster.advance_time(minutes=10)  # east has had a whole deadline since south made room
     cluster.settle()
@@ -126,13 +126,13 @@ def list_states(cluster):
     ("length", "parameters", "minutes"),
     [
         ({"epochs": 0.2}, {"epochs": 2}, 100),
-        ({"epochs": 0.3}, {"epochs": 2.1}, 70),
-        ({"steps": 10, "batchSize": 8}, {"steps": 50, "batchSize": 4}, 30),
-        ({"epochs": 1}, {"epochs": 0.1}, 10),
-        ({"epochs": 0.2}, {"steps": 50}, 10),
+        ({"epochs": 0.1}, {"epochs": 2.1}, 210),
+        ({"steps": 10, "batchSize": 8}, {"steps": 250, "batchSize": 4}, 130),
+        ({"epochs": 1}, {"epochs": 0.1}, 100),
+        ({"epochs": 0.2}, {"steps": 500}, 100),
     ],
 )
-def test_a_recipe_gets_a_deadline_for_each_round_of_work(length, parameters, minutes):
+def test_a_recipe_gets_a_deadline_for_each_round_of_work_and_at_least_ten(length, parameters, minutes):
     cluster = with_a_long_fine_tuning(length, parameters)
     cluster.mark_ready(cluster.task("north", Role.PERSONALIZE))
     cluster.settle().advance_time(minutes=minutes - 1)

@@ -160,6 +160,12 @@ class FineTuneStatus(TaskStatus):
     before: Metrics = {}
     """Metrics of the global model at this participant before the fine-tuning."""
 
+    interrupted_at: datetime | None = None
+    """When it first failed or lost its pods, after which it is retried for one quorum.deadline."""
+
+    away_since: datetime | None = None
+    """Since when its site has been away while it runs."""
+
 
 class ScoringStatus(TaskStatus):
     """The task that adds up the participants' counts; `metrics` are over all their records."""

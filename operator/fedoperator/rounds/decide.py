@@ -270,19 +270,20 @@ def _plan_workloads(
         create=tuple(create),
         delete=tuple(deletion.select_jobs(context, observed, live, max(rounds))),
         dispatch=tuple(dispatch),
-        idle_timeout=_choose_idle_timeout(context, live),
+        idle_timeout=_choose_idle_timeout(context, live, latest),
         prune_before=_oldest_kept_round(context.training),
         wake_at=wake_up.find_next(context, latest, observed.reports_since),
     )
 
 
-def _choose_idle_timeout(context: Context, live: Live) -> float | None:
+def _choose_idle_timeout(context: Context, live: Live, rounds: Rounds) -> float | None:
     spec = context.spec
     roles = {key.role for key in live}
     has_own_pods = Role.ALONE in roles or any(
         personalization.needs_own_pods(spec, r) for r in roles
     )
-    if has_own_pods or turns.must_make_room(context):
+    is_ending = personalization.has_idle_participants(rounds)
+    if has_own_pods or is_ending or turns.must_make_room(context):
         return turns.IDLE_SECONDS
     return None if spec.idle_timeout is None else parse_duration(spec.idle_timeout).total_seconds()
 

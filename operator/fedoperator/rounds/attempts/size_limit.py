@@ -59,6 +59,8 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
         if large and not task.is_open:
             update["started_at"] = None
             update["turn_at"] = None
+            if isinstance(task, FineTuneStatus):
+                update |= {"interrupted_at": None, "away_since": None}
         return task.replace(**update)
 
     status = status.map_tasks(cut)

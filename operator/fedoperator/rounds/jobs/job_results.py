@@ -31,7 +31,7 @@ from fedoperator.rounds.observed import (
     Problem,
     WorkloadState,
 )
-from fedoperator.rounds.participants import absence, deadline, extra_time
+from fedoperator.rounds.participants import absence, deadline, extra_time, fine_tuning_time
 from fedoperator.rounds.privacy import privacy_budget, secagg
 from fedoperator.rounds.workloads import workload_name
 from fedtrain import contract
@@ -44,6 +44,7 @@ def collect(context: Context, rnd: FederatedRound) -> FederatedRound:
     def update(role: Role, task: TaskStatus) -> TaskStatus:
         updated = update_task(context, role, number, task)
         updated = turns.record_turn(task, updated, context.now)
+        updated = fine_tuning_time.track(task, updated, context.now)
         return deadline.account_for_outage(context, rnd, role, task, updated)
 
     number = rnd.spec.round
@@ -83,7 +84,7 @@ def update_task(context: Context, role: Role, number: int, task: TaskStatus) -> 
     """Update one task of the round `number` from the state and the result of its Job."""
     if task.state not in ("Invited", "Running", "Suspended"):
         return task
-    retries = context.spec.retries
+    retries = fine_tuning_time.count_retries(context, task)
     key = AttemptKey(role, number, task.name, task.attempt)
     job = context.workloads.get(key)
     if job is None:

@@ -10,10 +10,10 @@ is missing, or while they wait for their turn in `fedtrain run`, which is sure t
 A site that is still uploading at its deadline gets an extension while the round has to wait anyway,
 because another attempt would only train again and then meet the same line. So does a site that went
 silent, whose output may be finished. See also `outages`, `common.pauses`, and `absence` for sites
-that never start or that miss an evaluation, and `extra_time` for slow ones that the quorum needs.
+that never start or that miss an evaluation, `extra_time` for slow ones that the quorum needs, and
+`fine_tuning_time`.
 """
 
-import math
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
@@ -36,7 +36,7 @@ from fedoperator.rounds.observed import (
     UPLOADING,
     Failure,
 )
-from fedoperator.rounds.participants import absence, extra_time, outages
+from fedoperator.rounds.participants import absence, extra_time, fine_tuning_time, outages
 from fedoperator.rounds.participants.extra_time import LONGEST, MAX_DEADLINES
 from fedtrain.contract import Role
 
@@ -133,18 +133,6 @@ def _time_limit(role: Role, quorum: Quorum) -> timedelta | None:
     return OPENING_TIMEOUT if role is Role.OPEN else None
 
 
-def _stretch_for_fine_tuning(
-    context: Context, role: Role, task: TaskStatus, limit: timedelta
-) -> timedelta:
-    """A fine-tuning gets a deadline for each round's worth of its records. So does one that lacks
-    room, because it may be waiting for another to end."""
-    is_busy = task.state == "Running" or task.reason in LACKING_ROOM
-    if role is not Role.PERSONALIZE or not is_busy:
-        return limit
-    rounds = min(context.spec.fine_tune_rounds or 1, LONGEST / limit)
-    return limit * math.ceil(rounds)
-
-
 def _clock_ends_at(
     context: Context, rnd: FederatedRound, role: Role, task: TaskStatus
 ) -> datetime | None:
@@ -161,13 +149,14 @@ def _clock_ends_at(
     }
     if role not in clocks:
         return None
-    start = task.started_at if task.state == "Running" else clocks[role]
+    start = fine_tuning_time.find_start_of_wait(task, clocks[role])
     if task.state == "Running":
+        start = task.started_at
         limit = extra_time.find_limit(context.spec.quorum, status, role, task) or limit
     if role is Role.ALONE and task.state == "Running" and status.global_model is not None:
         # The task trains all rounds, and then evaluates.
         limit = min(limit * (status.global_model.round + 1), LONGEST)
-    limit = _stretch_for_fine_tuning(context, role, task, limit)
+    limit = fine_tuning_time.stretch(context, task, limit)
     if start is None:
         return None
     if context.find_site_job(role, rnd.spec.round, task) is None:
@@ -210,19 +199,19 @@ def _allow_for_turn(
     """Give a task in this cluster a whole deadline to start from when its turn came. Returns None
     while it still waits for that."""
     job = context.find_job(role, rnd.spec.round, task)
-    limit = _time_limit(role, context.spec.quorum)
-    assert limit is not None, "the task is due at some time"
+    deadline = _time_limit(role, context.spec.quorum)
+    assert deadline is not None, "the task is due at some time"
     joins_queue = job is None and context.has_queue and not task.reason
     if joins_queue or task.reason in (QUEUED, INADMISSIBLE, AWAITING_TURN):
         return None
     if task.turn_at is not None:
-        due = max(due, context.find_end(task.turn_at, limit))
+        due = max(due, context.find_end(task.turn_at, deadline))
     if job is not None and job.queue and not job.queued:
-        return None if job.admitted_at is None else max(due, job.admitted_at + limit)
+        return None if job.admitted_at is None else max(due, job.admitted_at + deadline)
     # A pod that has just got its node no longer has a reason.
     if task.state != "Invited" or task.reason not in ("", *LACKING_ROOM):
         return due
-    limit = _stretch_for_fine_tuning(context, role, task, limit)
+    limit = fine_tuning_time.stretch(context, task, deadline)
     if context.last_freed_at is not None:
         due = max(due, context.find_end(context.last_freed_at, limit))
     if context.now < due:
@@ -232,7 +221,7 @@ def _allow_for_turn(
         is_here = context.spec.site_for(other.name) is None
         if other.state == "Late" and other.started_at is not None and is_here:
             longer = extra_time.find_limit(context.spec.quorum, rnd.status, role, other)
-            ran = _stretch_for_fine_tuning(context, role, task, longer) if longer else limit
+            ran = fine_tuning_time.stretch(context, other.with_state("Running"), longer or deadline)
             due = max(due, context.find_end(other.started_at, ran + limit))
     return due
 
@@ -374,8 +363,9 @@ def _mark_late(
             text += " after the quorum had reported"
     elif role is Role.ALONE:
         text += " for each round and the evaluation"
-    elif role is Role.PERSONALIZE and (context.spec.fine_tune_rounds or 1) > 1:
-        text += " for each round's worth of its records"
+    elif role is Role.PERSONALIZE and (usual := longer or _time_limit(role, context.spec.quorum)):
+        given = extra_time.format_limit(fine_tuning_time.stretch(context, task, usual))
+        text = f"not reported within {given}, which quorum.deadline ({limit}) allows a fine-tuning"
     if role is Role.OPEN:
         text = f"not opened within {_time_limit(role, context.spec.quorum)}"
     is_slow = task.reason in (DOWNLOADING, *_MOVING)

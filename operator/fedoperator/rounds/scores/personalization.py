@@ -1,12 +1,13 @@
 """Lets every participant fine-tune the last global model for itself.
 
-This begins once a model is published, evaluated and certain to be the last. quorum.deadline
-applies, but a failed fine-tuning does not fail the training.
+This begins once a model is published, evaluated and certain to be the last. `fine_tuning_time`
+says how long it may take. A lost fine-tuning does not fail the training, but its end names it.
 """
 
-from fedoperator.api.round import FederatedRound
+from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.task_status import FineTuneStatus, any_open
 from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.common.formatting import join_first
 from fedoperator.rounds.scores import early_stopping, evaluation
 from fedtrain.contract import Role
 
@@ -33,6 +34,30 @@ def is_pending(training: Training, rnd: FederatedRound, *, is_spent: bool = Fals
     """Whether the fine-tuning after this round is due but not finished."""
     tuned = rnd.status.personalization
     return _is_due(training, rnd, is_spent) and (not tuned or any_open(tuned))
+
+
+def has_idle_participants(rounds: Rounds) -> bool:
+    """Whether some have ended their fine-tuning, which is their last task, and others have not."""
+    tuned = _list_tasks(rounds)
+    return any_open(tuned) and not all(task.is_open for task in tuned)
+
+
+def describe_missing(rounds: Rounds) -> str:
+    """`; the fine-tuned model is missing for north`, to end a message with, or an empty text.
+
+    With a privacy budget, a task is reported however its script ends, so this reveals only who was
+    late or could not run it.
+    """
+    names = [task.name for task in _list_tasks(rounds) if task.is_lost and task.state != "Dropped"]
+    return f"; the fine-tuned model is missing for {join_first(names, 3)}" if names else ""
+
+
+def _list_tasks(rounds: Rounds) -> list[FineTuneStatus]:
+    """Those of the newest round that has any, because an edit may have added rounds after some."""
+    newest_first = (
+        rounds[number].status.personalization for number in sorted(rounds, reverse=True)
+    )
+    return next(filter(None, newest_first), [])
 
 
 def _is_due(training: Training, rnd: FederatedRound, is_spent: bool) -> bool:

@@ -261,7 +261,9 @@ def _round_events(
     yield from _failure_events(
         f"round {number}, evaluation by", before.evaluation, after.evaluation
     )
-    yield from _failure_events("fine-tuning by", before.personalization, after.personalization)
+    yield from _failure_events(
+        "fine-tuning by", before.personalization, after.personalization, ("Failed", "Late")
+    )
     if after.alone and not before.alone:
         last = count_alone_rounds(number, shares_noise=spec.shares_noise)
         span = "round 1" if last == 1 else f"rounds 1 to {last}"

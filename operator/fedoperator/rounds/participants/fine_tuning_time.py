@@ -1,0 +1,72 @@
+"""Gives a fine-tuning a fair chance, because no later round can make up for it.
+
+One that runs has `MAX_DEADLINES`, and one that fails is retried for a deadline. An absent site gets
+no more than usual, because everybody's result waits for it. `deadline` enforces these times.
+"""
+
+import math
+from datetime import datetime, timedelta
+
+from fedoperator.api import reasons
+from fedoperator.api.base import parse_duration
+from fedoperator.api.reasons import Trait
+from fedoperator.api.task_status import FineTuneStatus, TaskStatus
+from fedoperator.rounds.context import Context
+from fedoperator.rounds.observed import LACKING_ROOM
+from fedoperator.rounds.participants.extra_time import LONGEST, MAX_DEADLINES
+
+
+def track(before: TaskStatus, task: TaskStatus, now: datetime) -> TaskStatus:
+    """Note when a fine-tuning was first interrupted, and since when its site has been away.
+    `task` is what the latest report has made of `before`."""
+    if not isinstance(task, FineTuneStatus):
+        return task
+    interrupted_at = task.interrupted_at
+    has_lost_pods = before.state == "Running" and task.state == "Invited"
+    if task.state == "Suspended":
+        interrupted_at = None
+    elif task.state == "Retrying" or has_lost_pods:
+        interrupted_at = interrupted_at or now
+    away_since = None
+    if task.state == "Running" and reasons.has_trait(task.reason, Trait.ABSENT):
+        away_since = task.away_since or now
+    if (interrupted_at, away_since) == (task.interrupted_at, task.away_since):
+        return task
+    return task.replace(interrupted_at=interrupted_at, away_since=away_since)
+
+
+def count_retries(context: Context, task: TaskStatus) -> int:
+    """The retries that a task has if it fails now, which for others is spec.retries."""
+    deadline = _read_deadline(context)
+    if not isinstance(task, FineTuneStatus) or deadline is None:
+        return context.spec.retries
+    first = task.interrupted_at or context.now
+    return task.failures + 1 if context.now < context.find_end(first, deadline) else 0
+
+
+def find_start_of_wait(task: TaskStatus, since: datetime | None) -> datetime | None:
+    """From when a task that is not running has a deadline to start. For others, that is `since`."""
+    if since is None or not isinstance(task, FineTuneStatus) or task.interrupted_at is None:
+        return since
+    return max(since, task.interrupted_at)
+
+
+def stretch(context: Context, task: TaskStatus, limit: timedelta) -> timedelta:
+    """What a fine-tuning gets instead of `limit`: one for each round's worth of its records, and at
+    least `MAX_DEADLINES`. So does one that lacks room, because it may wait for another to end."""
+    deadline = _read_deadline(context)
+    is_busy = task.state == "Running" or task.reason in LACKING_ROOM
+    if not isinstance(task, FineTuneStatus) or deadline is None or not is_busy:
+        return limit
+    rounds = min(context.spec.fine_tune_rounds or 1, LONGEST / limit)
+    usual = limit * math.ceil(rounds)
+    longest = min(deadline * MAX_DEADLINES, LONGEST)
+    if task.away_since is not None and task.started_at is not None:
+        # A short silence must not undo hours of work.
+        longest = min(longest, task.away_since - task.started_at + deadline)
+    return max(usual, longest)
+
+
+def _read_deadline(context: Context) -> timedelta | None:
+    deadline = context.spec.quorum.deadline
+    return None if deadline is None else min(parse_duration(deadline), LONGEST)
