@@ -132,7 +132,9 @@ def list_states(cluster):
         ({"epochs": 0.2}, {"steps": 500}, 100),
     ],
 )
-def test_a_recipe_gets_a_deadline_for_each_round_of_work_and_at_least_ten(length, parameters, minutes):
+def test_a_recipe_gets_a_deadline_for_each_round_of_work_and_at_least_ten(
+    length, parameters, minutes
+):
     cluster = with_a_long_fine_tuning(length, parameters)
     cluster.mark_ready(cluster.task("north", Role.PERSONALIZE))
     cluster.settle().advance_time(minutes=minutes - 1)

@@ -49,7 +49,8 @@ def add_parser(commands: parsing.Commands) -> None:
         "--scratch",
         metavar="CLAIM",
         help="PVC for state that never leaves the site; required for a privacy budget, for key "
-        "holders, SCAFFOLD, Ditto, local layers, and the codecs Int4, Int2 and TopK",
+        "holders, a recipe's fine-tuned model, SCAFFOLD, Ditto, local layers, and the codecs Int4, "
+        "Int2 and TopK",
     )
     parser.add_argument(
         "--ledger",

@@ -10,6 +10,7 @@ from fedoperator.api.aggregation import CODECS_WITHOUT_SCRATCH
 from fedoperator.api.consent import KIND, CheckRequest, ConsentSpec
 from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.api.consent_status import Blocker, ConsentStatus, NetworkReport, RequestContext
+from fedoperator.api.recipe_command import is_recipe
 from fedoperator.common.errors import UsageError
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.resources.metadata import Object, is_deleting
@@ -194,11 +195,8 @@ class ClusterConsentStore:
             yield blockers.build(Reason.ROSTER_MISMATCH, message)
         if give.base is None:
             yield from check_base_copy(offer)
-        if _needs_scratch(task) and not give.scratch:
-            remedy = "name its claim with `fedtrain consent --scratch`"
-            yield blockers.build(
-                Reason.SETTING_NEEDED, f"the task needs a scratch volume; {remedy}"
-            )
+        if not give.scratch:
+            yield from _ask_for_scratch(offer)
 
     def _has_accepted(self, roster: str) -> bool:
         """The agent may not read the Secret with the roster, so it relies on the consents."""
@@ -228,6 +226,16 @@ def _check_image(image: str | None) -> Iterator[Blocker]:
     if image in (None, NO_IMAGE):
         message = "image: the request has none, but this site runs containers"
         yield blockers.build(Reason.INVALID_REQUEST, message)
+
+
+def _ask_for_scratch(offer: Offer) -> Iterator[Blocker]:
+    remedy = "name its claim with `fedtrain consent --scratch`"
+    if _needs_scratch(offer.task):
+        yield blockers.build(Reason.SETTING_NEEDED, f"the task needs a scratch volume; {remedy}")
+    elif offer.task.role is Role.PERSONALIZE and is_recipe(offer.trainer):
+        # A script may save its model elsewhere, but a recipe's would be deleted with its pod.
+        message = f"the fine-tuned model needs a scratch volume; {remedy}"
+        yield blockers.build(Reason.SETTING_NEEDED, message)
 
 
 def _needs_scratch(task: ParticipantTask) -> bool:

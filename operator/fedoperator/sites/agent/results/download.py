@@ -133,6 +133,9 @@ class ResultDownload:
         owner about each. One that cannot be copied stays where it is. Raises RequestCancelled."""
         lines = []
         for name, tuned in figures.list_adapted(self.entry, self.notice.digest).items():
+            if lost := figures.describe_loss(name, tuned, is_local=self.is_local):
+                lines.append(lost)
+                continue
             target = result.with_name(result.name + adapted.SUFFIX) / name
             where = str(target)
             if tuned.claim is not None:  # the agent cannot mount it

@@ -265,6 +265,16 @@ def list_adapted(entry: Entry, digest: str) -> dict[str, FineTuning]:
     }
 
 
+def describe_loss(participant: str, tuned: FineTuning, *, is_local: bool) -> str | None:
+    """A line for the owner if a fine-tuned model was deleted with its pod."""
+    if is_local or tuned.claim is not None:
+        return None
+    return (
+        f"the fine-tuned model of {participant} was deleted with its pod, unless the script has "
+        "saved it elsewhere; next time, name a claim with `fedtrain consent --scratch`"
+    )
+
+
 def locate_adapted(folder: RunDir, participant: str, tuned: FineTuning) -> str:
     """Where the task has left a fine-tuned model, in words for the owner."""
     if tuned.claim is not None:

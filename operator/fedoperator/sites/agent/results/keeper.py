@@ -110,7 +110,9 @@ class ResultKeeper:
         tuned, before = new.participants[name].adapted, entry.participants.get(name)
         if tuned is not None and (before is None or before.adapted != tuned):
             where = figures.locate_adapted(self.folder, name, tuned)
-            self._say(f"{entry.name}: {name} has saved its fine-tuned model in {where}")
+            saved = f"{name} has saved its fine-tuned model in {where}"
+            lost = figures.describe_loss(name, tuned, is_local=self.is_local)
+            self._say(f"{entry.name}: {lost or saved}")
         for line in figures.describe_new_check(entry, new, offer.task, self.folder.root):
             self._say(line)
 
