@@ -11202,8 +11202,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11332,8 +11332,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11466,8 +11466,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11594,8 +11594,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -11746,8 +11746,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11875,8 +11875,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12020,8 +12020,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -12237,8 +12237,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12517,8 +12517,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12727,8 +12727,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12860,8 +12860,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -13006,8 +13006,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string

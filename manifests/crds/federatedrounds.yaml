@@ -388,8 +388,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -518,8 +518,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -652,8 +652,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -780,8 +780,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -932,8 +932,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -1061,8 +1061,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1206,8 +1206,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -1423,8 +1423,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1703,8 +1703,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1913,8 +1913,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -2046,8 +2046,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -2192,8 +2192,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from fedoperator.rounds.observed import SITE_AWAY, Failure, Problem, WorkloadState
+from fedoperator.rounds.observed import AWAITING_TURN, SITE_AWAY, Failure, Problem, WorkloadState
 from fedtrain.contract import Role
 from tests.support.rounds.resident_simulator import ResidentCluster
 from tests.support.rounds.simulator import SimulatedCluster, a_training, with_a_budget
@@ -77,7 +77,7 @@ def test_a_retry_that_runs_may_end_after_that_deadline_but_not_fail_again():
     key = start(cluster)
     assert wait(cluster, hours=9) == "Running"
     cluster.fail(key)
-    assert read_north(cluster).state == "Failed"
+    assert read_north(cluster).is_lost
 
 
 def test_an_evicted_one_has_a_deadline_to_start_again():
@@ -90,16 +90,41 @@ def test_an_evicted_one_has_a_deadline_to_start_again():
     assert wait(cluster, hours=5) == "Running"
 
 
-def test_a_suspension_renews_the_time_for_retries():
+@pytest.mark.parametrize("seconds", [0, 60])
+def test_a_suspension_renews_the_time_for_retries(seconds):
     cluster = fine_tune(retries=0)
     cluster.fail(start(cluster))
     read_north(cluster)
-    wait(cluster, minutes=1)
+    wait(cluster, seconds=seconds)
     cluster.edit_spec(suspend=True).settle()
     wait(cluster, hours=5)
     cluster.edit_spec(suspend=False).settle()
     cluster.fail(start(cluster))
     assert read_north(cluster).state == "Retrying"
+
+
+def test_one_that_has_waited_for_its_turn_still_has_its_retries():
+    cluster = fine_tune(retries=1)
+    cluster.fail(start(cluster), Failure.FREE)
+    read_north(cluster)
+    wait(cluster, minutes=1)
+    cluster.fail_to_start(cluster.task("north", Role.PERSONALIZE), AWAITING_TURN)
+    read_north(cluster)
+    wait(cluster, hours=2)
+    cluster.fail(start(cluster))
+    assert read_north(cluster).state == "Retrying"
+
+
+@pytest.mark.parametrize("participants", [2, AT_A_SITE])
+def test_one_that_gets_a_node_after_hours_has_a_deadline_to_start(participants):
+    cluster = fine_tune(participants)
+    cluster.fail_to_start(key := cluster.task("north", Role.PERSONALIZE), "Unschedulable")
+    read_north(cluster)
+    assert wait(cluster, hours=3) == "Invited"
+    cluster._replace(key, problem=None)
+    read_north(cluster)
+    assert wait(cluster, minutes=59) == "Invited"
+    assert wait(cluster, minutes=1) == "Late"
 
 
 def test_a_broken_contract_is_not_retried():

@@ -9282,8 +9282,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9412,8 +9412,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9546,8 +9546,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9674,8 +9674,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -9826,8 +9826,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9955,8 +9955,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10100,8 +10100,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -10317,8 +10317,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10597,8 +10597,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10807,8 +10807,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10940,8 +10940,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, after which it has
-                        a deadline to start.
+                      description: When its last wait for resident pods ended, or when a fine-tuning
+                        found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -11086,8 +11086,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, after which it has a
-                      deadline to start.
+                    description: When its last wait for resident pods ended, or when a fine-tuning
+                      found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string

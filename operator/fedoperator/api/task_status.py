@@ -60,7 +60,8 @@ class TaskStatus(StatusModel):
     it is removed when the task ends."""
 
     turn_at: datetime | None = None
-    """When its last wait for resident pods ended, after which it has a deadline to start."""
+    """When its last wait for resident pods ended, or when a fine-tuning found room. It then has a
+    deadline to start."""
 
     not_before: datetime | None = None
     """When the next attempt of the task starts. For a task that waits for an absent site and that

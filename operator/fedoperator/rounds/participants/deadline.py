@@ -357,6 +357,8 @@ def _mark_late(
         text = f"not reported within {MAX_DEADLINES} times quorum.deadline ({limit})"
     elif task.state == "Invited" and task.not_before is not None:
         text = f"absent for {MAX_DEADLINES} times quorum.deadline ({limit})"
+    elif role is Role.PERSONALIZE and task.reason in LACKING_ROOM:
+        text = f"not running within at least {MAX_DEADLINES} times quorum.deadline ({limit})"
     elif not ran:
         text = f"not running within quorum.deadline ({limit})"
         if role is Role.TRAIN:

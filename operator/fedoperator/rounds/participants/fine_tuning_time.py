@@ -16,23 +16,25 @@ from fedoperator.rounds.observed import LACKING_ROOM
 from fedoperator.rounds.participants.extra_time import LONGEST, MAX_DEADLINES
 
 
-def track(before: TaskStatus, task: TaskStatus, now: datetime) -> TaskStatus:
-    """Note when a fine-tuning was first interrupted, and since when its site has been away.
-    `task` is what the latest report has made of `before`."""
+def track(context: Context, before: TaskStatus, task: TaskStatus) -> TaskStatus:
+    """Note when a fine-tuning was first interrupted, when it first found room, and since when its
+    site has been away. `task` is what the latest report has made of `before`."""
     if not isinstance(task, FineTuneStatus):
         return task
-    interrupted_at = task.interrupted_at
     has_lost_pods = before.state == "Running" and task.state == "Invited"
-    if task.state == "Suspended":
+    interrupted_at = task.interrupted_at
+    if context.spec.suspend:
         interrupted_at = None
     elif task.state == "Retrying" or has_lost_pods:
-        interrupted_at = interrupted_at or now
+        interrupted_at = interrupted_at or context.now
+    turn_at = task.turn_at
+    if before.reason in LACKING_ROOM and task.reason not in LACKING_ROOM:
+        turn_at = turn_at or context.now
     away_since = None
     if task.state == "Running" and reasons.has_trait(task.reason, Trait.ABSENT):
-        away_since = task.away_since or now
-    if (interrupted_at, away_since) == (task.interrupted_at, task.away_since):
-        return task
-    return task.replace(interrupted_at=interrupted_at, away_since=away_since)
+        away_since = task.away_since or context.now
+    tracked = task.replace(interrupted_at=interrupted_at, turn_at=turn_at, away_since=away_since)
+    return task if tracked == task else tracked
 
 
 def count_retries(context: Context, task: TaskStatus) -> int:
@@ -41,14 +43,16 @@ def count_retries(context: Context, task: TaskStatus) -> int:
     if not isinstance(task, FineTuneStatus) or deadline is None:
         return context.spec.retries
     first = task.interrupted_at or context.now
-    return task.failures + 1 if context.now < context.find_end(first, deadline) else 0
+    if context.now < context.find_end(first, deadline):
+        return task.failures + 1
+    return context.spec.retries  # It may have spent that deadline in a queue.
 
 
 def find_start_of_wait(task: TaskStatus, since: datetime | None) -> datetime | None:
     """From when a task that is not running has a deadline to start. For others, that is `since`."""
-    if since is None or not isinstance(task, FineTuneStatus) or task.interrupted_at is None:
+    if since is None or not isinstance(task, FineTuneStatus):
         return since
-    return max(since, task.interrupted_at)
+    return max(since, task.interrupted_at or since, task.turn_at or since)
 
 
 def stretch(context: Context, task: TaskStatus, limit: timedelta) -> timedelta:
