@@ -63,3 +63,16 @@ def test_a_later_budget_restores_the_full_rate_unless_init_never_writes_this_one
     flags = ["--url=https://fed.example.org", "--epsilon=3", "--one-record-per-person"]
     assert main.main(["site", "invite", "north", "south", *flags, "--to=federation.yaml"]) == 0
     assert manifest.load_valid("federation.yaml").training["spec"]["recipe"]["learningRate"] == rate
+
+
+@pytest.mark.parametrize("is_multi_label", [False, True])
+def test_a_later_budget_keeps_a_rate_that_init_cannot_have_lowered(init, is_multi_label):
+    init(write_table(3, is_multi_label=is_multi_label))
+    with manifest.edit(Path("federation.yaml")) as found:
+        found.training["spec"]["recipe"]["learningRate"] = 0.005
+        if not is_multi_label:
+            del found.training["spec"]["keep"]  # as in a project of 0.9.0
+    flags = ["--url=https://fed.example.org", "--epsilon=3", "--one-record-per-person"]
+    assert main.main(["site", "invite", "north", "south", *flags, "--to=federation.yaml"]) == 0
+    spec = manifest.load_valid("federation.yaml").training["spec"]
+    assert spec["recipe"]["learningRate"] == 0.005

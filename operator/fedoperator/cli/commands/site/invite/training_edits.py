@@ -131,14 +131,15 @@ def _undo_open_tuning(spec: Spec) -> None:
         one_model.undo(spec)
     if not recipe.get("freezeBase"):
         return
-    if is_lowered_head_rate(recipe.get("learningRate")):
-        recipe["learningRate"] = FULL_HEAD_RATE
     # The curve's scores now stay at the sites, so they cannot rank the models either.
     if spec.get("evaluation") and "rounds" in spec:
         spec["evaluation"]["every"] = spec["rounds"]
     curve = choose_curve(recipe["name"], 1, multi_label=bool(recipe.get("multiLabel")))
     if "keep" in spec and spec["keep"] == curve.get("keep"):
         del spec["keep"]
+        # Only a version of `init` that writes this `keep` lowers the rate; others are the user's.
+        if is_lowered_head_rate(recipe.get("learningRate")) and not recipe.get("multiLabel"):
+            recipe["learningRate"] = FULL_HEAD_RATE
 
 
 def _set_budget(spec: Spec, epsilon: float) -> None:
