@@ -98,7 +98,7 @@ def test_local_layers_are_not_sent_and_the_last_phase_reports_both_metrics(apart
     assert {t["name"] for t in last["personalization"]} == {"a", "b"}
     assert {status["spread"]["loss"][end]["name"] for end in ("worst", "best")} == {"a", "b"}
     assert last["worst"].startswith(status["spread"]["loss"]["worst"]["name"])
-    assert "fine-tuned by its participants: loss" in result.stdout
+    assert "FINE-TUNED" in result.stdout
     for name, offset in (("a", 0.0), ("b", 4.0)):
         (folder,) = (apart.out / "scratch" / name).rglob("personal/*")
         model = safetensors.load_file(folder / "model.safetensors")

@@ -90,6 +90,7 @@ def test_the_owner_reads_the_passages_and_only_figures_leave(tmp_path, notes, re
         assert MEMORIZATION_CAVEAT in card.read_text()
         assert "memorization_" not in card.read_text()
 
+    sites.close()  # A running agent removes files, such as that of its activity.
     # The coordinator's folder has the exchange volume, the status and the hosted pod's log.
     files = [path for name in ("out", "north", "model") for path in (tmp_path / name).rglob("*")]
     files += [tmp_path / name for name in ("out.log", "north.log", "report.html")]
