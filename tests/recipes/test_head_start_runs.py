@@ -151,8 +151,10 @@ def test_a_site_stops_training_between_tasks(folder, sites, end):
     else:
         assert ended(folder, "suspend", "out")[0] == 0
     until(lambda: not sites.scripts, 120)
-    # The agent would also end a script that trains on, but only after a minute.
-    assert ("the head start ended" in sites.log) == (end == "suspension")
+    if end == "withdrawal":  # The script may notice that its agent has hung up before the signal.
+        until(lambda: "stopped by SIGTERM" in sites.log, 30)
+    else:  # The agent would also end a script that trains on, but only after a minute.
+        assert "the head start ended" in sites.log
 
 
 @for_release
