@@ -106,6 +106,25 @@ def test_unequal_participants_whose_answers_are_labels_get_one_model(init, flags
 
 
 @pytest.mark.parametrize(
+    ("sizes", "flag", "settings"),
+    [
+        ((100, 10), "--model=HuggingFaceTB/SmolLM2-360M-Instruct", (20, 0.2, 0.0024)),
+        ((1800, 160), "--epochs=2", (8, 0.25, 0.004)),
+    ],
+)
+def test_one_model_reaches_as_far_as_the_panel_until_a_budget_is_added(init, sizes, flag, settings):
+    init(*write_labeled(*sizes), flag)
+    spec = TrainingSpec.model_validate(read_spec())
+    assert (spec.rounds, spec.recipe.epochs, spec.recipe.learning_rate) == settings
+    assert (spec.recipe.schedule, spec.fine_tune) == ("Linear", None)
+    flags = ["--url=https://fed.example.org", "--epsilon=3", "--one-record-per-person"]
+    assert main.main(["site", "invite", "north", "south", *flags, "--to=federation.yaml"]) == 0
+    private = manifest.load_valid("federation.yaml").training["spec"]
+    assert private["rounds"] == spec.rounds / 2
+    assert private["recipe"]["learningRate"] == spec.recipe.learning_rate / 2
+
+
+@pytest.mark.parametrize(
     ("large", "flags"),
     [
         (20, []),  # of similar size
@@ -115,7 +134,8 @@ def test_unequal_participants_whose_answers_are_labels_get_one_model(init, flags
         (100, ["--rounds=8"]),
         (100, ["--steps=2"]),
         (100, ["--epsilon=3", "--one-record-per-person", "--participants=3"]),
-        (100, ["--model=Qwen/Qwen2.5-0.5B-Instruct"]),
+        (1990, ["--epochs=2"]),  # too few steps for the small one
+        (100, ["--model=HuggingFaceTB/SmolLM2-1.7B-Instruct"]),
         (100, ["--model=of/unknown-width"]),
     ],
 )

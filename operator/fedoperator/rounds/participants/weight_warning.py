@@ -78,6 +78,7 @@ def _describe_imbalance(spec: TrainingSpec, rnd: FederatedRound) -> str | None:
         remedy += ", and add personalization.fineTune"
         if spec.delivers_best:
             remedy += " in place of result: Best"
+        remedy += ", whose models may forget the others' cases"
     return (
         f"round {rnd.spec.round}: {large} has {ratio:,.1f} times the weight of {small}, and with "
         f"epochs more records also mean more steps, so the model may serve {small} poorly; if "

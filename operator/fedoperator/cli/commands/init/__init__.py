@@ -34,7 +34,7 @@ config, and a large file gets a brief trial on a part of its records; --epochs u
 participant has over three times the records of another, each also fine-tunes that model for itself
 for as many epochs again, but for at most four in all. --steps and --epsilon leave that out. If the
 answers are labels and the model and the files are small, the rounds get all four epochs instead,
-which gives one model that knows everybody's labels."""
+which gives one model that knows everybody's labels. Large files get one with --epochs 2."""
 
 EPILOG = f"""\
 A person's records stay on one side of the test split, and if dealt out, at one participant.

@@ -41,7 +41,7 @@ from fedoperator.cli.commands.init.tuning import (
 from fedoperator.common import escape
 from fedoperator.local.project_folders import ANNOTATION
 from fedtrain.common import limits
-from fedtrain.contract import MOST_EPOCHS, RECIPES, splitting
+from fedtrain.contract import RECIPES, splitting
 from fedtrain.contract.splitting import BYTES_PER_TOKEN, Preview, SplitResult
 
 ENCODERS = {
@@ -198,10 +198,10 @@ def _tune(
     records = count_records(result, preview)
     width = _find_width(options, result, preview)
     tuning = choose_tuning(result.recipe, records, options.epsilon)
-    is_one_model = one_model.is_suitable(options, result, width)
-    if is_one_model:
-        tuning = _set_rounds(tuning, one_model.ROUNDS)
-        tuning["recipe"]["epochs"] = MOST_EPOCHS / one_model.ROUNDS
+    for_one_model = one_model.choose_length(options, result, width)
+    if for_one_model:
+        tuning = _set_rounds(tuning, for_one_model.rounds)
+        tuning["recipe"]["epochs"] = for_one_model.epochs / for_one_model.rounds
     else:
         tuning = _set_length(tuning, options, result, records)
     if options.epsilon is None:
@@ -211,6 +211,8 @@ def _tune(
         tuning = _merge(tuning, curve)
         if epochs := tuning["recipe"].get("epochs"):
             tuning |= choose_balance(result.recipe, records, epochs * tuning["rounds"])
+        if for_one_model:
+            tuning.pop("personalization", None)
         if result.has_label_answers:  # chrF would favor a model that gives the longer labels.
             tuning = _merge(tuning, {"keep": {"metric": "accuracy"}})
         if info.has_tags:
@@ -220,8 +222,8 @@ def _tune(
             tuning["recipe"]["learningRate"] = choose_head_rate(len(result.labels), sum(records))
     if info.generates:
         tuning = _merge(tuning, {"recipe": _fit_to_model(options, result, preview)})
-        if is_one_model:
-            tuning["recipe"] |= one_model.choose_rate()
+        if for_one_model:
+            tuning["recipe"] |= one_model.choose_rate(width)
         elif "weight" in tuning and are_unequal(records):
             tuning["recipe"]["learningRate"] *= UNEQUAL_RATE_FACTOR
     return tuning

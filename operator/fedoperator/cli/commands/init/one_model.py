@@ -7,50 +7,81 @@ docs/benchmarks/fine-tuning.md measures where that works.
 
 import argparse
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from fedoperator.cli.commands.init import tuning
 from fedtrain.contract import MOST_EPOCHS
 from fedtrain.contract.splitting import SplitResult
 
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Length:
+    """A number of rounds, and the epochs of all of them together."""
+
+    rounds: int
+    epochs: int
+
+
 _FACTOR = 2
-ROUNDS = _FACTOR * tuning.UNEQUAL_ROUNDS
-_PEAK_RATE = (
-    _FACTOR * tuning.UNEQUAL_RATE_FACTOR * tuning.choose_lora_rate("SFT", tuning.MEASURED_WIDTH)
-)
+_FOR_SMALL_TABLES = Length(rounds=_FACTOR * tuning.UNEQUAL_ROUNDS, epochs=MOST_EPOCHS)
+_FOR_LARGE_TABLES = Length(rounds=8, epochs=2)
+_FEWEST_RECORDS = 100
+"""In a large table. Two epochs gave a participant with 32 records too few steps."""
+_WIDEST = 960
+"""The hidden size of SmolLM2-360M."""
 
 
-def is_suitable(options: argparse.Namespace, result: SplitResult, width: int | None) -> bool:
-    """Whether the training is of the kind for which one model has proved as good."""
+def choose_length(
+    options: argparse.Namespace, result: SplitResult, width: int | None
+) -> Length | None:
+    """None unless the training is of a kind for which one model has proved as good."""
+    length = _find_proven_length(options, result, width)
+    if length is None or options.rounds not in (None, length.rounds):
+        return None
+    # Without the flag, a large table gets a brief trial.
+    is_implied = options.epochs is None and length == _FOR_SMALL_TABLES
+    return length if is_implied or options.epochs == length.epochs else None
+
+
+def _find_proven_length(
+    options: argparse.Namespace, result: SplitResult, width: int | None
+) -> Length | None:
+    """How long one model must train on these records, whatever --rounds and --epochs say."""
     if not result.has_label_answers:  # It would memorize free text more, and answer no better.
-        return False
-    if result.has_images or width is None or width > tuning.MEASURED_WIDTH:
-        return False
-    if options.epsilon is not None or options.steps:
-        return False
-    if options.rounds not in (None, ROUNDS) or options.epochs not in (None, MOST_EPOCHS):
-        return False
+        return None
+    if result.has_images or options.epsilon is not None or options.steps:
+        return None
     records = [share.train for share in result.shares]
+    if width is None or width > _WIDEST or not tuning.are_unequal(records):
+        return None
     usual = tuning.choose_tuning(result.recipe, records, None)
     rounds = tuning.choose_rounds(records, usual["rounds"], usual["recipe"]["epochs"])
-    return rounds == tuning.UNEQUAL_ROUNDS  # They are unequal, and this is no brief trial.
+    if rounds == tuning.UNEQUAL_ROUNDS:
+        return _FOR_SMALL_TABLES
+    if min(records) >= _FEWEST_RECORDS and width <= tuning.MEASURED_WIDTH:
+        return _FOR_LARGE_TABLES
+    return None
 
 
-def choose_rate() -> dict[str, Any]:
-    """The recipe's settings, for `MOST_EPOCHS` in `ROUNDS`."""
-    return {"learningRate": _PEAK_RATE, "schedule": "Linear"}
+def choose_rate(width: int | None) -> dict[str, Any]:
+    """The recipe's settings for either length."""
+    usual = tuning.choose_lora_rate("SFT", width)
+    return {"learningRate": _FACTOR * tuning.UNEQUAL_RATE_FACTOR * usual, "schedule": "Linear"}
 
 
 def has_rate(recipe: Mapping[str, Any]) -> bool:
     """Whether a recipe still has these settings. A classifier's head can have them by chance."""
-    return recipe.get("name") == "SFT" and choose_rate().items() <= recipe.items()
+    widths = range(tuning.MEASURED_WIDTH, _WIDEST + 1)
+    is_chosen = any(choose_rate(width).items() <= recipe.items() for width in widths)
+    return recipe.get("name") == "SFT" and is_chosen
 
 
 def undo(spec: dict[str, Any]) -> None:
     """Go back to the usual rounds and rate for unequal participants, if the spec `has_rate`."""
     spec["recipe"]["learningRate"] /= _FACTOR
     del spec["recipe"]["schedule"]
-    if spec.get("rounds") == ROUNDS:
-        spec["rounds"] = tuning.UNEQUAL_ROUNDS
+    if spec.get("rounds") in (_FOR_SMALL_TABLES.rounds, _FOR_LARGE_TABLES.rounds):
+        spec["rounds"] //= _FACTOR
         if spec.get("evaluation"):
             spec["evaluation"]["every"] = spec["rounds"]
