@@ -13,7 +13,7 @@ from fedoperator.resources.job_status import (
 )
 from fedoperator.resources.jobs import strip_large_fields
 from fedoperator.resources.labels import SITE_LABEL
-from fedoperator.rounds.observed import Failure, WorkloadState
+from fedoperator.rounds.observed import LACKING_ROOM, Failure, WorkloadState
 from fedtrain.contract import Message
 from tests.support.resources.listings import a_condition, a_job, a_pod, by_policy
 from tests.support.rounds.simulator import START
@@ -227,11 +227,12 @@ def test_an_injected_init_container_that_fails_is_named_and_charged_to_nobody():
     assert "'vault-agent-init'" in found.problem.message
 
 
-def test_a_node_that_refuses_a_pod_is_nobodys_fault():
+@pytest.mark.parametrize("reason", ["UnexpectedAdmissionError", "Evicted"])
+def test_a_node_that_refuses_a_pod_is_nobodys_fault(reason):
     text = "Pod was rejected: Allocate failed due to no healthy devices present"
-    found = read_job(a_job(OVER), [a_failed_pod("UnexpectedAdmissionError", text)])
+    found = read_job(a_job(OVER), [a_failed_pod(reason, text)])
     assert (found.failure, found.problem.reason) == (Failure.FREE, "PodRejected")
-    assert found.problem.message == f"UnexpectedAdmissionError: {text}"
+    assert found.problem.message == f"{reason}: {text}"
 
 
 def test_a_contract_violation_is_reported_whatever_happens_to_the_other_pods():
@@ -366,6 +367,26 @@ def test_a_pod_that_should_have_ended_counts_as_lost_after_two_minutes_without_a
     assert next_pod_lost_at([here, gone, going]) == START + timedelta(minutes=3)
 
 
+def a_refused_pod(reason, message):
+    pod = a_pod(unscheduled=message)
+    pod["status"]["conditions"][0]["reason"] = reason
+    return pod
+
+
+def test_a_gang_that_fits_only_in_part_lacks_room_under_volcano():
+    fits = a_refused_pod("Schedulable", "it can possibly be assigned to gpu-a")
+    assert read_job(a_job(), [fits]).problem.reason == "Unschedulable"
+    lacks = a_refused_pod("Unschedulable", "Insufficient nvidia.com/gpu")
+    assert read_job(a_job(), [fits, lacks]).problem.message == "Insufficient nvidia.com/gpu"
+
+
+@pytest.mark.parametrize("reason", ["SchedulerError", "BindingError", "SomethingNew"])
+def test_other_reasons_of_a_scheduler_are_no_lack_of_room(reason):
+    problem = read_job(a_job(), [a_refused_pod(reason, "it went wrong")]).problem
+    assert problem.reason == reason
+    assert reason not in LACKING_ROOM
+
+
 def test_a_scheduler_that_nobody_runs_is_named():
     """A pod with an unknown schedulerName has no condition and no event."""
     silent = a_pod()
@@ -373,7 +394,10 @@ def test_a_scheduler_that_nobody_runs_is_named():
     silent["spec"] = {"schedulerName": "mine"}
     trouble = read_job(a_job(), [silent]).problem
     assert trouble.reason == "NoScheduler"
-    assert "digits-train-3-north-1-0-x7; is there one named 'mine'?" in trouble.message
+    assert (
+        "north-1-0-x7; is there one named 'mine', and does the pod's queue exist?"
+        in trouble.message
+    )
     silent["status"]["conditions"] = [{"type": "PodScheduled", "status": "True"}]
     assert read_job(a_job(), [silent]).problem is None
 

@@ -32,6 +32,13 @@ def test_a_volume_is_bound_where_at_least_one_trainer_can_run():
     assert found == [(["a"], ["n1"]), (["b"], ["n1"])]
 
 
+@pytest.mark.parametrize("claims", [[], [{"name": "gpus", "resourceClaimTemplateName": "four"}]])
+def test_the_pod_that_binds_the_disk_prefers_the_nodes_of_claimed_gpus(claims):
+    pod = {}
+    placement.follow_trainers(pod, [{"containers": [{}], "resourceClaims": claims}])
+    assert ("nvidia.com/gpu.present" in str(pod.get("affinity"))) == bool(claims)
+
+
 @pytest.mark.parametrize("limits", [{}, {"nvidia.com/gpu": 1}])
 def test_the_outputs_node_counts_less_than_the_datas_and_only_with_the_trainers_gpus(limits):
     pod = {}

@@ -76,6 +76,7 @@ _GROUPS = {
     ("OOMKilled", "Evicted"): Row(traits=Trait.OVER_LIMIT),
     ("ImagePullFailed", "Inadmissible", "JobSuspended", "NodePressure"): Row(),
     ("PrivacyUnitUnsupported", "ClaimMissing", "UploadUnfinished"): Row(),
+    ("FailedResourceClaimCreation",): Row(),
     # Volumes and models. Both `exchange` and `model` are immutable.
     ("ClaimUnbound", "ClaimDiffers", "VolumeNodeConflict"): Row(
         COORDINATOR, _AS_STATED, Trait.MAY_NEED_NEW_TRAINING

@@ -11,6 +11,7 @@ from fedoperator.resources import (
     job_status,
     placement,
     pod_events,
+    pod_status,
     volume_conflicts,
 )
 from fedoperator.resources.metadata import Object
@@ -80,10 +81,12 @@ class VolumeTracker:
     ) -> WorkloadStatus:
         """Say why a workload is pending, from its events and claims. It fails for free if another
         attempt would get a better node; its Job must then be deleted."""
-        problem = workload.problem
-        is_unscheduled = problem is not None and problem.reason in job_status.UNSCHEDULED
-        events = [] if is_unscheduled else await self._cluster.list_job_events(job, pods)
+        reason = _get_reason(workload)
+        # A scheduler ignores a pod until its resource claims exist, and only events say why not.
+        has_verdict = reason in job_status.UNSCHEDULED and reason != pod_status.NO_SCHEDULER
+        events = [] if has_verdict else await self._cluster.list_job_events(job, pods)
         workload = job_status.apply_events(workload, job, pods, events)
+        is_unscheduled = _get_reason(workload) in job_status.UNSCHEDULED
         for pod in (p for p in pods if (p.get("status") or {}).get("phase") == "Pending"):
             if is_unscheduled and not pod["spec"].get("nodeName"):
                 return await self._explain_unscheduled(workload, pod)
@@ -124,6 +127,10 @@ class VolumeTracker:
                 return _fail_for_free(workload, text)
         problem = volume_conflicts.explain_unschedulable(workload.problem, pod, single, pods)
         return replace(workload, problem=problem)
+
+
+def _get_reason(workload: WorkloadStatus) -> str:
+    return workload.problem.reason if workload.problem else ""
 
 
 def _fail_for_free(workload: WorkloadStatus, message: str) -> WorkloadStatus:

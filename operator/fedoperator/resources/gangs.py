@@ -6,7 +6,7 @@ their own, and take its size from an annotation of the Job, not of its pods. See
 """
 
 from fedoperator.resources.labels import TRAINING_LABEL
-from fedoperator.resources.metadata import Object
+from fedoperator.resources.metadata import Object, View
 from fedoperator.rounds.workloads import Workload
 
 _SIZE_ANNOTATIONS = {
@@ -29,6 +29,12 @@ def build_annotations(workload: Workload) -> dict[str, str]:
 def has_gang_scheduler(job: Object) -> bool:
     """Whether a Job's scheduler is known to need no PodGroup of Kubernetes."""
     return job["spec"]["template"]["spec"].get("schedulerName") in _SIZE_ANNOTATIONS
+
+
+def get_other_scheduler(job: View) -> str | None:
+    """The name of a Job's scheduler, unless that is the default one."""
+    name: str | None = job["spec"].get("template", {}).get("spec", {}).get("schedulerName")
+    return None if name == "default-scheduler" else name
 
 
 def has_pod_group(job: Object) -> bool:

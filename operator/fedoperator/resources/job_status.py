@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 
 from fedoperator.api.scheduling import QUEUE_LABEL
 from fedoperator.protocol.offers import Progress
-from fedoperator.resources import labels, pod_status, queue_status
+from fedoperator.resources import gangs, labels, pod_status, queue_status
 from fedoperator.resources.metadata import View, get_label, is_deleting
 from fedoperator.resources.remote_job_status import read_heard_at, read_progress
 from fedoperator.resources.task_result import TaskResult, reason_at_site
@@ -26,7 +26,7 @@ POD_LOST_AFTER = timedelta(minutes=2)
 """How long after its termination deadline a pod counts as lost with its node. With
 podReplacementPolicy Failed, its Job would otherwise wait forever."""
 
-UNSCHEDULED = frozenset({"Unschedulable", "SchedulerError", "NoScheduler"})
+UNSCHEDULED = frozenset({"Unschedulable", "SchedulerError", pod_status.NO_SCHEDULER})
 """Reasons of a workload with a pod that has no node."""
 
 
@@ -187,8 +187,8 @@ def _detect_preemption(workload: WorkloadStatus, job: View, pods: Sequence[View]
     failed, _ = _final_conditions(job)
     if workload.at_site or workload.failure is not Failure.COUNTED or failed is None:
         return workload
-    scheduler = job["spec"].get("template", {}).get("spec", {}).get("schedulerName")
-    if scheduler in (None, "default-scheduler") or failed.get("reason") != "BackoffLimitExceeded":
+    scheduler = gangs.get_other_scheduler(job)
+    if scheduler is None or failed.get("reason") != "BackoffLimitExceeded":
         return workload
     # A pod that has failed by itself stays, whereas a deleted one goes once its Job has counted it.
     kept = (pod for pod in pods if not is_deleting(pod))

@@ -97,9 +97,14 @@ def prefer_output_node(pod: Object, node: str, trainers: Sequence[View]) -> None
 
 def _match_gpu_nodes(trainers: Sequence[View]) -> list[Object]:
     """The terms of which a node with GPUs meets one, if the pods `trainers` need any."""
-    if not any("gpu" in device for trainer in trainers for device in _list_devices(trainer)):
+    if not any(map(_may_need_gpus, trainers)):
         return []
     return [{"matchExpressions": [{"key": label, "operator": "Exists"}]} for label in _GPU_LABELS]
+
+
+def _may_need_gpus(pod: View) -> bool:
+    """Only a claim's template says which devices it is for, and those are usually GPUs."""
+    return bool(pod.get("resourceClaims")) or any("gpu" in name for name in _list_devices(pod))
 
 
 def prefer_nodes(pod: Object, nodes: Iterable[str]) -> None:

@@ -5,6 +5,8 @@ from collections.abc import Iterable, Sequence
 from fedoperator.resources.metadata import View
 from fedtrain.contract import Role
 
+CLAIM_NOT_CREATED = "FailedResourceClaimCreation"
+
 _STARTING_COMPONENTS = frozenset(
     {"kubelet", "attachdetach-controller", "persistentvolume-controller", "resource_claim"}
 )
@@ -62,7 +64,7 @@ def _get_container(event: View) -> tuple[str, str]:
 
 def _is_outdated(warning: View, events: Sequence[View], pods: Sequence[View]) -> bool:
     uid, time = _get_subject(warning), _get_time(warning)
-    if warning.get("reason") == "FailedScheduling":
+    if warning.get("reason") in ("FailedScheduling", CLAIM_NOT_CREATED):
         return any(pod["metadata"]["uid"] == uid and pod["spec"].get("nodeName") for pod in pods)
     own = [(one.get("reason"), _get_time(one)) for one in events if _get_subject(one) == uid]
     if warning.get("reason") == "FailedCreate":

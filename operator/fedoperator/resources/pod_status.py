@@ -30,6 +30,12 @@ from fedtrain.contract import Exit, Message, Role
 STRATEGY_CONTAINER = "strategy"
 """The init container of the task `prepare` that loads a Custom strategy."""
 
+NO_SCHEDULER = "NoScheduler"
+
+_FITS_ALONE = "Schedulable"
+"""Volcano's reason for a pod that would fit if the rest of its gang did. Volcano and KAI call every
+other lack of room Unschedulable; their remaining reasons are errors in binding a pod."""
+
 _IMAGE_PULL_REASONS = {"ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull"}
 
 _NODE_RESTART_REASONS = frozenset({"Unknown", "ContainerStatusUnknown"})
@@ -37,6 +43,9 @@ _NODE_RESTART_REASONS = frozenset({"Unknown", "ContainerStatusUnknown"})
 
 _FORBIDDEN_PREFIX = re.compile('^.*?Error creating: (pods|Pod) "[^"]*" is (forbidden|invalid): ')
 """Removed from the event about a rejected pod, because the pod's name changes with every try."""
+
+_CLAIM_PREFIX = re.compile('^.*?create ResourceClaim .*?" is forbidden: ')
+"""Removed for the same reason from the event about a rejected resource claim."""
 
 _ABOUT_RESOURCES = re.compile(
     r"must specify|usage per|per (Container|Pod)|limit.*required|resources\.(requests|limits)"
@@ -117,10 +126,13 @@ def explain_pending(
 ) -> Problem | None:
     """Why a Job is not ready, according to its pods or else its last warning event. `role` is that
     of its task, if it has one, and `in_site` is as in `read_failure`."""
-    for pod in pods:
+    # The pod that doesn't fit says what its gang lacks.
+    for pod in sorted(pods, key=_fits_alone):
         if problem := _explain_waiting_container(pod) or _explain_unschedulable(pod):
             return problem
     if last := pod_events.find_last_warning(events, pods):
+        if last.get("reason") == pod_events.CLAIM_NOT_CREATED:
+            return _explain_resource_claim(last.get("message") or "")
         text = _FORBIDDEN_PREFIX.sub("", last.get("message") or "")
         if last.get("reason") == "FailedCreate":
             text = add_user_remedy(text)
@@ -130,11 +142,36 @@ def explain_pending(
     if pull := pod_events.find_unfinished_pull(events):
         return Problem(reason=PULLING_IMAGE, message=pull.get("message") or "")
     for pod in pods:
-        name, scheduler = pod["metadata"].get("name"), (pod.get("spec") or {}).get("schedulerName")
-        if scheduler and not _scheduling_conditions(pod):
-            message = f"no scheduler has picked up pod {name}; is there one named {scheduler!r}?"
-            return Problem(reason="NoScheduler", message=message)
+        if (pod.get("spec") or {}).get("schedulerName") and not _scheduling_conditions(pod):
+            return Problem(reason=NO_SCHEDULER, message=_describe_ignored(pod))
     return None
+
+
+def _describe_ignored(pod: View) -> str:
+    """Ask about each cause for which a scheduler leaves a pod alone without a word."""
+    name, spec = pod["metadata"].get("name"), pod["spec"]
+    question = f"is there one named {spec['schedulerName']!r}"
+    if spec["schedulerName"] != "default-scheduler":
+        question += ", and does the pod's queue exist"
+    if any("resourceClaimName" in claim for claim in spec.get("resourceClaims") or ()):
+        question += ", and do the claims in trainer.resourceClaims exist"
+    return f"no scheduler has picked up pod {name}; {question}?"
+
+
+def _explain_resource_claim(text: str) -> Problem:
+    """Why Kubernetes cannot make a pod's resource claim from its template."""
+    if template := re.search(r'resource claim template "([^"]+)": .* not found', text):
+        message = (
+            f"ResourceClaimTemplate {template[1]!r} does not exist; create it, or correct "
+            "trainer.resourceClaims"
+        )
+        return Problem(reason=pod_events.CLAIM_NOT_CREATED, message=message)
+    message = _CLAIM_PREFIX.sub("its resource claim is refused: ", text)
+    if "exceeded quota" not in text:
+        return Problem(reason=pod_events.CLAIM_NOT_CREATED, message=message)
+    # Others may free such a quota, just like one for which the pod itself is refused.
+    message += "; once the quota has room, Kubernetes may take up to 17 minutes to try again"
+    return Problem(reason="FailedCreate", message=message)
 
 
 def explain_refusal(document: View, reason: str, refusal: str) -> Problem:
@@ -223,6 +260,10 @@ def _add_sub_path_remedy(message: str, pod: View) -> str:
     return f"{message}; if that volume squashes root, as NFS does, run in its root: {command}"
 
 
+def _fits_alone(pod: View) -> bool:
+    return any(one.get("reason") == _FITS_ALONE for one in _scheduling_conditions(pod))
+
+
 def _explain_unschedulable(pod: View) -> Problem | None:
     for condition in _scheduling_conditions(pod):
         if condition["status"] == "False":
@@ -231,6 +272,8 @@ def _explain_unschedulable(pod: View) -> Problem | None:
                 message = f"PersistentVolumeClaim {claim[1]!r} does not exist; create it"
                 return Problem(reason="ClaimMissing", message=message, missing_claim=claim[1])
             reason = condition.get("reason") or "Unschedulable"
+            if reason == _FITS_ALONE:
+                reason = "Unschedulable"
             if claim := re.search(r'persistentvolumeclaim "([^"]+)" is being deleted', text):
                 message = (
                     f"PersistentVolumeClaim {claim[1]!r} is being deleted; to keep its files, set "
@@ -311,7 +354,7 @@ def _read_kubelet_failure(pod: View, resources: str) -> TaskResult | None:
                 Failure.FREE, "InitContainerFailed", f"{text}; see its log"
             )
     detail = (status.get("message") or "").strip()
-    if evicted:
+    if evicted and not detail.startswith("Pod was rejected"):  # as by a node with a full disk
         remedy = f"write less, or raise that limit of {resources}"
         return TaskResult.from_failure(
             Failure.COUNTED, "Evicted", f"{detail.rstrip('.')}; {remedy}"
