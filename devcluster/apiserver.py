@@ -41,6 +41,7 @@ class Program:
     port: int
     path: str
     tls: bool = True
+    environment: dict[str, str] = dataclasses.field(default_factory=dict)
 
     @property
     def name(self) -> str:
@@ -65,7 +66,7 @@ class Processes:
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
-                env={"GOGC": GARBAGE, **os.environ},
+                env={"GOGC": GARBAGE, **os.environ, **program.environment},
                 start_new_session=True,
             )
         self._running[program.name] = program, process

@@ -3,13 +3,14 @@ modules into `<cache>/bin/<module>-<key>/`."""
 
 import collections.abc
 import functools
+import json
 import os
 import pathlib
 import shutil
 import subprocess
 import time
 
-from devcluster import download, lock, recipes, report, settings
+from devcluster import download, lock, recipes, report, settings, shell
 
 MODULES = settings.HERE / "go"
 NEWEST = "1.37"
@@ -56,6 +57,13 @@ def module(name: str, kubernetes: str = "") -> pathlib.Path:
             f"{NEWEST}"
         )
     return folder
+
+
+def find_source(name: str, go_module: str) -> pathlib.Path:
+    """The folder of the Go module of the program `name`, which has its manifests."""
+    pins = str(module(name))
+    found = shell.run("go", "-C", pins, "mod", "download", "-json", go_module, seconds=300)
+    return pathlib.Path(json.loads(found)["Dir"])
 
 
 @functools.cache
@@ -163,8 +171,8 @@ def _build(pins: pathlib.Path, names: list[str]) -> None:
                 process.wait()
     if process.returncode:
         raise report.DevclusterError(f"building {what} failed\n--- {log}\n{report.tail(log)}")
-    for name in names:
-        (unfinished / name).rename(folder / name)
+    for name, package in zip(names, packages, strict=True):
+        (unfinished / pathlib.PurePosixPath(package).name).rename(folder / name)
     shutil.rmtree(unfinished)
     report.say(f"built {what} in {time.monotonic() - began:.0f} s")
 

@@ -32,7 +32,7 @@ from devcluster import (
 )
 
 START_LIMIT = 120.0
-ON_DEMAND = ("helm", "kwok", "kube-router", "kueue")
+ON_DEMAND = ("helm", "kwok", "kube-router", "kueue", "vc-scheduler", "vc-controller-manager")
 """Programs that a cluster starts without, and that are compiled when they are first used."""
 PROGRAMS = tuple(name for name in recipes.BINARIES if name not in ON_DEMAND)
 

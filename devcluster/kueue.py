@@ -14,7 +14,7 @@ from typing import Any
 
 import yaml
 
-from devcluster import apiserver, binaries, cluster, pki, ports, settings, shell, stack
+from devcluster import apiserver, binaries, cluster, pki, ports, settings, stack
 
 _CERTIFICATES = "etc/kueue/metrics/certs"
 """Kueue insists on this folder, so it runs in a root folder of its own."""
@@ -28,7 +28,8 @@ def running() -> Iterator[None]:
 
     Use a temporary cluster, because afterwards the webhooks refuse every Job.
     """
-    program, source = binaries.built("kueue"), _find_source()
+    program = binaries.built("kueue")
+    source = binaries.find_source("kueue", "sigs.k8s.io/kueue")
     crds = source / "config/components/crd/bases"
     stack.kubectl("apply", "--server-side", "-f", str(crds), seconds=180)
     stack.kubectl("wait", "crd", "--all", "--for=condition=Established")
@@ -53,15 +54,6 @@ def running() -> Iterator[None]:
             yield
         finally:
             processes.end()
-
-
-def _find_source() -> pathlib.Path:
-    """The folder of Kueue's Go module, which has its manifests."""
-    module = str(binaries.module("kueue"))
-    found = shell.run(
-        "go", "-C", module, "mod", "download", "-json", "sigs.k8s.io/kueue", seconds=300
-    )
-    return pathlib.Path(json.loads(found)["Dir"])
 
 
 def _configure(host: str, webhook_port: int, health_port: int) -> dict[str, Any]:

@@ -15,8 +15,7 @@ import re
 class Binary:
     """A program to compile. module: the folder of go/ that pins the program's version.
 
-    package: the Go package, whose last part is the program's name. A package that begins with "./"
-    is in the module's folder.
+    package: the Go package. One that begins with "./" is in the module's folder.
     """
 
     package: str
@@ -44,9 +43,14 @@ BINARIES: dict[str, Binary] = {
         package="github.com/cloudnativelabs/kube-router/v2/cmd/kube-router", module="kube-router"
     ),
     "kueue": Binary(package="sigs.k8s.io/kueue/cmd/kueue", module="kueue"),
+    "vc-scheduler": Binary(package="volcano.sh/volcano/cmd/scheduler", module="volcano"),
+    "vc-controller-manager": Binary(
+        package="volcano.sh/volcano/cmd/controller-manager", module="volcano"
+    ),
 }
 """The programs that devcluster can compile, by name. kwok simulates nodes for the operator's
-benchmark. In the release tests, kube-router enforces NetworkPolicies and Kueue queues Jobs.
+benchmark. In the release tests, kube-router enforces NetworkPolicies, Kueue queues Jobs, and
+Volcano schedules gangs.
 """
 
 TAGS = ("no_aufs", "no_btrfs", "no_devmapper", "no_zfs", "seccomp")

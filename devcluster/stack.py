@@ -6,6 +6,7 @@ import functools
 import json
 import pathlib
 import typing
+from collections.abc import Sequence
 
 from devcluster import api, binaries, cluster, components, images, lock, report, settings, shell
 
@@ -196,8 +197,11 @@ def make_namespace(name: str) -> None:
     apply({"apiVersion": "v1", "kind": "Namespace", "metadata": meta})
 
 
-def install(controller: str, *, namespace: str, release: str = "fedtrain") -> None:
-    """Install the chart with `helm upgrade --install`, and wait until the operator is ready."""
+def install(
+    controller: str, *, namespace: str, release: str = "fedtrain", values: Sequence[str] = ()
+) -> None:
+    """Install the chart with `helm upgrade --install`, and wait until the operator is ready.
+    Each of `values` is an argument of `--set`."""
     make_namespace(namespace)
     repository, _, tag = controller.rpartition(":")
     shell.run(
@@ -208,6 +212,7 @@ def install(controller: str, *, namespace: str, release: str = "fedtrain") -> No
         # have created the CRDs.
         *("--take-ownership", "--force-conflicts"),
         *("--set", f"image.repository={repository}", "--set", f"image.tag={tag}"),
+        *(f"--set={value}" for value in values),
         seconds=180,
     )
 

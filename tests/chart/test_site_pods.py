@@ -30,7 +30,7 @@ from fedoperator.sites.records.consent.coverage import parse_consent
 from fedtrain.contract import Message, Role, output_folder
 from fedtrain.privacy import ledger
 from tests.support.chart.installed_site import NAME, Hospital, try_job, wait_for
-from tests.support.controller import job_statuses
+from tests.support.controller import job_statuses, volcano
 from tests.support.sites.offers import PINNED, an_offer
 
 pytestmark = pytest.mark.apiserver
@@ -481,3 +481,24 @@ def test_a_probe_that_does_not_run_shows_nothing(hospital, cache, monkeypatch):
     end_probe(hospital, probe.EXIT_CODES["Enforced"])
     monkeypatch.setattr(probe_job, "TIME_LIMIT", 0.2)
     assert "has not finished" in explain(job)
+
+
+def test_a_sites_finished_job_loses_its_podgroup_in_volcano(hospital, cache):
+    """The agent has the chart's Role here."""
+    hospital.kubectl("apply", "-f", "-", document=volcano.CRD)
+    hospital.kubectl("wait", "crd", volcano.CRD["metadata"]["name"], "--for=condition=Established")
+    job = hospital.make_job(an_offer({"training": "own"}), "own.hospital-a", hospital.read_chart())
+    jobs, groups = (
+        f"/apis/batch/v1/namespaces/{hospital.namespace}/jobs",
+        volcano.locate_groups(hospital.namespace),
+    )
+    job = hospital.agent.post(jobs, job)
+    hospital.owner.post(groups, volcano.a_group(job))
+    runner = JobRunner(cache, "hospital-a", hospital.read_chart())
+    runner.poll()
+    assert hospital.owner.read(groups)["items"]
+    failed = job_statuses.job_failing("BackoffLimitExceeded", "a pod has failed")
+    status = job_statuses.with_status(job, failed)["status"]
+    hospital.owner.merge_patch(f"{jobs}/{job['metadata']['name']}/status", {"status": status})
+    runner.poll()
+    assert not hospital.owner.read(groups)["items"]

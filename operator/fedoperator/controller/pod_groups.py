@@ -3,6 +3,8 @@
 The operator creates a PodGroup after its Job, because the Job owns the PodGroup and garbage
 collection deletes both. Until the PodGroup exists, the scheduler lets the Job's pods wait. If the
 operator dies after it has created the Job, the next reconciliation creates the PodGroup.
+
+Volcano makes PodGroups of its own, which the operator only deletes.
 """
 
 from collections.abc import Sequence
@@ -10,6 +12,8 @@ from collections.abc import Sequence
 from fedoperator.api.training import Training
 from fedoperator.controller.commit import MAX_REJECTIONS, Committer
 from fedoperator.kube import errors
+from fedoperator.kube.async_client import AsyncKubeClient
+from fedoperator.kube.volcano_groups import VolcanoGroups
 from fedoperator.resources import gangs, job_status
 from fedoperator.resources.metadata import Object, is_deleting
 from fedoperator.rounds.observed import Problem
@@ -26,9 +30,12 @@ GANG_UNAVAILABLE = Event(
 
 
 class PodGroups:
-    """Creates the PodGroups of gang-scheduled Jobs."""
+    """Creates the PodGroups of gang-scheduled Jobs, and deletes Volcano's of finished ones."""
 
-    def __init__(self, committer: Committer) -> None:
+    def __init__(self, cluster: AsyncKubeClient, committer: Committer) -> None:
+        self._cluster = cluster
+        self._volcano: dict[str, VolcanoGroups] = {}
+        """By the uid of their training."""
         self._committer = committer
         self._grouped: dict[str, set[str]] = {}
         """uid of a training → uids of its Jobs that have a PodGroup."""
@@ -67,6 +74,13 @@ class PodGroups:
             grouped.add(meta["uid"])
         return rejected > 0
 
+    async def release(self, meta: Object, owned: Sequence[Object]) -> None:
+        """Free what Volcano reserves for the finished Jobs of the training with this metadata."""
+        groups = self._volcano.setdefault(meta["uid"], VolcanoGroups(self._cluster))
+        if warning := await groups.release(owned):
+            event = Event(reason="PodGroupsKept", message=warning, warning=True)
+            await self._committer.post_events_about(meta, [event])
+
     async def _post_event_once(self, training: Training, event: Event) -> None:
         """Post one event per reason, rather than one at every reconciliation."""
         posted = self._posted_reasons.setdefault(training.uid, set())
@@ -77,4 +91,5 @@ class PodGroups:
     def forget(self, uid: str) -> None:
         """Forget the PodGroups and events of a deleted training."""
         self._grouped.pop(uid, None)
+        self._volcano.pop(uid, None)
         self._posted_reasons.pop(uid, None)

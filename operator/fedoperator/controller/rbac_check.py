@@ -31,6 +31,9 @@ REQUIRED: Sequence[Permission] = (
 GANG_PERMISSIONS: Sequence[Permission] = (("scheduling.k8s.io", "podgroups", "get create"),)
 """Needed only for `scheduling.gang`; if one is missing, the training gets an event."""
 
+VOLCANO_PERMISSIONS: Sequence[Permission] = (("scheduling.volcano.sh", "podgroups", "delete"),)
+"""Needed only under Volcano; without it, a training gets an event when its first Job ends."""
+
 QUEUE_PERMISSIONS: Sequence[Permission] = (("kueue.x-k8s.io", "workloads", "list"),)
 """Needed only to quote Kueue; without them, a status cannot say why a Job waits in its queue."""
 

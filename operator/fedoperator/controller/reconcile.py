@@ -95,7 +95,7 @@ class Reconciler:
         self._metrics = metrics
         self._hubs = hubs
         self._clock = clock
-        self._pod_groups = PodGroups(committer)
+        self._pod_groups = PodGroups(cluster, committer)
         self._caches: dict[Key, TrainingCache] = {}
         self._left_alone: dict[Key, str] = {}
         """The uids of the trainings that another operator runs, once their warning is posted."""
@@ -130,6 +130,9 @@ class Reconciler:
         if not ownership.may_reconcile(stored, self._committer.name):
             await self._leave_alone(key, stored)
             return ReconcileResult()
+        jobs = _owned_jobs(listed, stored["metadata"]["uid"])
+        # This comes first, because a training that is halted must not hold up other teams.
+        await self._pod_groups.release(stored["metadata"], jobs)
         is_restored = await self._is_restored(stored)
         if not is_restored:
             stored = await self._forget_restore(stored)
@@ -147,7 +150,6 @@ class Reconciler:
             training = pinned
         cache = self._get_cache(key, training.uid, now)
         rounds = await self._read_rounds(training, cache, now)
-        jobs = _owned_jobs(listed, training)
         observed, pod_lost_at = await self._observe(training, rounds, jobs, cache, now)
         marked = corrections.mark_superseded(training, observed.workloads, self._defaults)
         observed = replace(observed, workloads=marked)
@@ -444,8 +446,8 @@ def _parse_training(stored: Object) -> Training:
     return Training.from_object(stored)
 
 
-def _owned_jobs(jobs: Sequence[Object], training: Training) -> list[Object]:
-    return [j for j in jobs if is_owned(j, training.uid) and not is_user_copy(j)]
+def _owned_jobs(jobs: Sequence[Object], uid: str) -> list[Object]:
+    return [j for j in jobs if is_owned(j, uid) and not is_user_copy(j)]
 
 
 def _requeue(training: Training, *times: datetime | None) -> ReconcileResult:

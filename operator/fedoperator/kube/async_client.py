@@ -1,7 +1,7 @@
 """Typed requests to the API server, for the controller, the gateway and the site agent.
 
 Objects are created once, by POST, and never applied again. Every write has a precondition: the uid
-and resourceVersion for a status update, and the uid for a deletion.
+and resourceVersion for a status update, and the uid for a deletion, unless the name contains one.
 """
 
 import contextlib
@@ -37,6 +37,8 @@ MAX_EVENTS = 20
 _KUEUE_VERSIONS = ("v1beta2", "v1beta1")
 """Kueue serves the first since its release 0.15."""
 
+VOLCANO_GROUP = "PodGroup.scheduling.volcano.sh"
+
 _COLLECTIONS = {
     "Event": (rest.CORE_GROUP, "events"),
     "Pod": (rest.CORE_GROUP, "pods"),
@@ -44,6 +46,7 @@ _COLLECTIONS = {
     "PersistentVolumeClaim": (rest.CORE_GROUP, "persistentvolumeclaims"),
     "Job": ("/apis/batch/v1", "jobs"),
     "PodGroup": ("/apis/scheduling.k8s.io/v1beta1", "podgroups"),
+    VOLCANO_GROUP: ("/apis/scheduling.volcano.sh/v1beta1", "podgroups"),
     "NetworkPolicy": ("/apis/networking.k8s.io/v1", "networkpolicies"),
 } | {
     module.KIND: (rest.FEDTRAIN_GROUP, module.PLURAL)
@@ -65,7 +68,7 @@ class AsyncKubeClient:
         self._served_kinds: set[str] = set()
 
     async def serves_kind(self, kind: str) -> bool:
-        """Whether the API server serves `kind`, one of the kinds that the operator creates."""
+        """Whether the API server serves `kind`, one of the kinds that this client knows."""
         if kind not in self._served_kinds:
             try:
                 await self._api.request("GET", _COLLECTIONS[kind][0])
@@ -247,7 +250,7 @@ class AsyncKubeClient:
         except errors.Conflict as error:
             raise errors.RequestRejected(str(error)) from error
 
-    async def delete(self, kind: str, namespace: str, name: str, uid: str) -> None:
+    async def delete(self, kind: str, namespace: str, name: str, uid: str | None) -> None:
         """Delete an object and its dependents, unless it is gone or has another uid by now."""
         body = {
             "apiVersion": "v1",

@@ -10,6 +10,7 @@ from tests.support.controller.harness import ControllerHarness
 NAMESPACED = list(rbac_check.REQUIRED)
 OPTIONAL = [
     *rbac_check.GANG_PERMISSIONS,
+    *rbac_check.VOLCANO_PERMISSIONS,
     *rbac_check.QUEUE_PERMISSIONS,
     *rbac_check.SITE_PERMISSIONS,
     *rbac_check.IDENTITY_PERMISSIONS,
@@ -30,6 +31,7 @@ AGENT = [
     ("", "events", "list"),
     ("", "persistentvolumeclaims", "get"),
     ("fedtrain.dev", "federatedallowlists", "get list watch"),
+    *rbac_check.VOLCANO_PERMISSIONS,
 ]
 
 

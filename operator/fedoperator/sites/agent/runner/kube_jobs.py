@@ -5,6 +5,7 @@ Each Job is owned by its FederatedConsent, so deleting the consent stops it even
 
 import copy
 import json
+import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -13,6 +14,7 @@ from fedoperator.api import API_VERSION
 from fedoperator.api.consent import KIND
 from fedoperator.common.formatting import truncate
 from fedoperator.kube import errors
+from fedoperator.kube.volcano_groups import VolcanoGroups
 from fedoperator.kube.volume_tracker import VolumeTracker
 from fedoperator.protocol.offers import InvalidOffer, Offer
 from fedoperator.resources import gangs, job_status, jobs, labels, pod_status
@@ -35,6 +37,8 @@ from fedoperator.sites.records.consent.blockers import list_lines
 from fedoperator.sites.records.consent.coverage import Consent, is_expired, parse_consent
 from fedtrain.contract import HUB_ENV, SITE_HUB_ENV, TASK_ENV, Role, is_only_acknowledged
 
+log = logging.getLogger(__name__)
+
 
 class JobRunner(Runner):
     """Starts and stops the Jobs of the site `site`."""
@@ -44,6 +48,7 @@ class JobRunner(Runner):
         self._site = site
         self._chart = chart
         self._volumes = VolumeTracker(namespace.cluster, namespace.name)
+        self._volcano = VolcanoGroups(namespace.cluster)
         self._listed: list[Object] = []
         self._statuses: dict[str, WorkloadStatus] = {}
         self._failed_nodes: list[str] = []
@@ -52,6 +57,8 @@ class JobRunner(Runner):
     def poll(self) -> bool:
         self._namespace.refresh()
         if self._listed is not self._namespace.jobs:
+            if warning := self._namespace.call(self._volcano.release(self._namespace.jobs)):
+                log.warning(warning)
             found = ((job, self._read_status(job)) for job in self._namespace.jobs)
             self._statuses = {
                 _offer_id(job): replace(stuck_jobs.add_remedy(status, job), name=_offer_id(job))
