@@ -14,15 +14,17 @@ from tests.support.rounds.release_comparison import (
     ALL_SEEDS,
     FEWER_IN_ALL,
     FEWER_OF_A_MEMBER,
+    LOSES_A_MODEL,
     MORE_LOST_ATTEMPTS,
     SLOWER,
+    WAITS_IN_VAIN,
     find_losses,
     list_losses,
 )
-from tests.support.rounds.timed_histories import DEADLINE, ROUNDS, Outcome
+from tests.support.rounds.timed_histories import DEADLINE, FIRST_FINE_TUNING, ROUNDS, Outcome
 from tests.support.tiers import for_release
 
-SAMPLE = ALL_SEEDS[:12]
+SAMPLE = (*range(10), *range(FIRST_FINE_TUNING, FIRST_FINE_TUNING + 6))
 V0_8, V0_9 = RELEASES[9], RELEASES[10]
 
 
@@ -66,16 +68,28 @@ INTENDED = [
     ),
     Intended(
         V0_9,
-        {SLOWER: [37, 70, 78, 131]},
+        {SLOWER: [37, 70, 78, 131, 210, 220, 231, 249]},
         "Members that take turns on the nodes now finish, or try for up to two deadlines. "
         "0.9.0 was faster because it dropped them from the training.",
     ),
     Intended(
         V0_9,
-        {FEWER_OF_A_MEMBER: [28, 76, 78], MORE_LOST_ATTEMPTS: [78, 80]},
+        {FEWER_OF_A_MEMBER: [28, 76, 78, 260], MORE_LOST_ATTEMPTS: [78, 80]},
         "The one member that 0.9.0 kept in the training, and that every round had to wait for, now "
         "misses rounds for the reasons above, because the others meet the quorum. The training "
         "gets 8 to 18 updates instead of 6 to 8.",
+    ),
+    Intended(
+        V0_9,
+        {MORE_LOST_ATTEMPTS: [226, 254, 264], FEWER_IN_ALL: [230]},
+        "Four or five members, most of them slow, share one node. One that waits for it now gets "
+        "its turn, also under Volcano or a quota on claims, and is stopped at its limit once more. "
+        "In 230, all five get updates into the model, but 15 instead of 16.",
+    ),
+    Intended(
+        V0_9,
+        {WAITS_IN_VAIN: [205, 209, 225, 232, 236, 248, 257, 278]},
+        "A fine-tuning that needs more than ten deadlines is given up after ten instead of one.",
     ),
 ]
 
@@ -89,6 +103,8 @@ play_version = functools.cache(release_comparison.play_version)
     [pytest.param(SAMPLE, id="sample"), pytest.param(ALL_SEEDS, id="all", marks=for_release)],
 )
 def test_no_history_is_worse_than_with_a_release_unless_that_is_intended(release, seeds):
+    if release == V0_8:
+        seeds = tuple(seed for seed in seeds if seed < FIRST_FINE_TUNING)
     listed = [one for one in INTENDED if one.release == release]
     intended = set()
     for one in listed:
@@ -98,8 +114,21 @@ def test_no_history_is_worse_than_with_a_release_unless_that_is_intended(release
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize(
+    "seeds",
+    [pytest.param(SAMPLE, id="sample"), pytest.param(ALL_SEEDS, id="all", marks=for_release)],
+)
+def test_every_member_has_its_fine_tuned_model_or_is_named(seeds):
+    outcomes = [one for seed, one in play_version(None, seeds).items() if seed >= FIRST_FINE_TUNING]
+    for outcome in outcomes:
+        assert sorted(outcome.fine_tuned + outcome.named) == sorted(outcome.updates)
+    assert any(outcome.named for outcome in outcomes)
+
+
+@pytest.mark.thorough
 def test_the_comparison_finds_the_members_that_0_9_0_dropped():
-    losses = find_losses(play_version(V0_8, SAMPLE), play_version(V0_9, SAMPLE))
+    plain = tuple(seed for seed in SAMPLE if seed < FIRST_FINE_TUNING)
+    losses = find_losses(play_version(V0_8, plain), play_version(V0_9, SAMPLE))
     assert {FEWER_IN_ALL, FEWER_OF_A_MEMBER} <= {loss for _, loss in losses}
 
 
@@ -112,9 +141,12 @@ def test_the_comparison_finds_the_members_that_0_9_0_dropped():
         ({"lost_attempts": {"north": 0, "south": 1}}, {MORE_LOST_ATTEMPTS}),
         ({"minutes": 100 + ROUNDS * DEADLINE}, set()),
         ({"minutes": 101 + ROUNDS * DEADLINE}, {SLOWER}),
+        ({"fine_tuned": ["south"]}, {LOSES_A_MODEL}),
+        ({"fine_tuning_minutes": DEADLINE + 1}, {WAITS_IN_VAIN}),
+        ({"fine_tuning_minutes": DEADLINE + 1, "fine_tuned": ["north", "south"]}, set()),
     ],
 )
 def test_what_counts_as_worse(change, losses):
     updates, lost = {"north": 4, "south": 4}, {"north": 2, "south": 0}
-    old = Outcome(updates=updates, lost_attempts=lost, minutes=100)
+    old = Outcome(updates=updates, lost_attempts=lost, minutes=100, fine_tuned=["north"])
     assert list_losses(old, replace(old, **change)) == losses

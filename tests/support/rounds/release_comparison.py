@@ -18,12 +18,14 @@ from tests.support.releases import LATEST, unpack_release
 from tests.support.rounds import timed_histories
 from tests.support.rounds.timed_histories import DEADLINE, ROUNDS, Outcome, draw_history, play
 
-ALL_SEEDS = range(200)
+ALL_SEEDS = range(280)
 
 FEWER_IN_ALL = "fewer updates in all"
 FEWER_OF_A_MEMBER = "a member has at least two updates fewer"
 MORE_LOST_ATTEMPTS = "a member loses more attempts"
 SLOWER = "over one deadline per round longer"
+LOSES_A_MODEL = "a member loses its fine-tuned model"
+WAITS_IN_VAIN = "fine-tuning takes over a deadline longer, and saves no further model"
 
 
 def play_version(commit: str | None, seeds: Sequence[int]) -> dict[int, Outcome]:
@@ -50,6 +52,9 @@ def list_losses(old: Outcome, new: Outcome) -> set[str]:
         FEWER_OF_A_MEMBER: any(new.updates[name] <= old.updates[name] - 2 for name in names),
         MORE_LOST_ATTEMPTS: any(new.lost_attempts[n] > old.lost_attempts[n] for n in names),
         SLOWER: new.minutes > old.minutes + ROUNDS * DEADLINE,
+        LOSES_A_MODEL: not set(old.fine_tuned) <= set(new.fine_tuned),
+        WAITS_IN_VAIN: new.fine_tuned == old.fine_tuned
+        and new.fine_tuning_minutes > old.fine_tuning_minutes + DEADLINE,
     }
     return {loss for loss, is_true in is_worse.items() if is_true}
 
@@ -63,7 +68,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("old", nargs="?", default=LATEST, help="a commit; default: %(default)s")
     parser.add_argument("new", nargs="?", help="another commit instead of this checkout")
-    parser.add_argument("--seeds", nargs="+", type=int, default=ALL_SEEDS, help="default: 0 to 199")
+    parser.add_argument("--seeds", nargs="+", type=int, default=ALL_SEEDS, help="default: 0 to 279")
     given = parser.parse_args()
     old = play_version(given.old, given.seeds)
     new = play_version(given.new, given.seeds)

@@ -1,5 +1,8 @@
 """Plays random trainings whose members are slow, uneven or absent, and prints what each achieved.
 
+From `FIRST_FINE_TUNING` on, they end with fine-tunings that may overrun or crash, and their pods
+wait for room under Volcano or a quota on claims too.
+
 `python timed_histories.py SEED...` prints one line of JSON for each seed. It uses whichever
 operator and simulator are on PYTHONPATH, so that `release_comparison` can run it on a release too.
 That is why it does not use `TimedWorld`, and imports only what 0.8.0 already had.
@@ -9,10 +12,11 @@ import json
 import random
 import sys
 from collections import Counter
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime, timedelta
 from unittest import mock
 
+from fedoperator.resources import pod_status
 from fedoperator.rounds import wake_up
 from fedoperator.rounds.observed import AttemptKey
 from fedtrain.contract import Role
@@ -25,6 +29,35 @@ DEADLINE = 60
 HORIZON = ROUNDS * 12 * DEADLINE
 """When to give up on a training. Without checkpoints, 0.8.0 retried slow members for ever."""
 MINUTE = timedelta(minutes=1)
+FIRST_FINE_TUNING = 200
+"""The first seed with fine-tunings."""
+
+
+def _refuse_pod(reason: str) -> tuple[list[dict], list[dict]]:
+    condition = {"type": "PodScheduled", "status": "False", "reason": reason}
+    return [{"status": {"conditions": [condition]}}], []
+
+
+_CLAIM_REFUSED = {
+    "type": "Warning",
+    "reason": "FailedResourceClaimCreation",
+    "message": 'PodResourceClaim gpus: create ResourceClaim : resourceclaims "a" is forbidden: '
+    "exceeded quota: team",
+}
+WAITS = {
+    "nodes": _refuse_pod("Unschedulable"),
+    "volcano": _refuse_pod("Schedulable"),
+    "claims": ([], [_CLAIM_REFUSED]),
+}
+"""The pods and events of a Job without room, from which each version reads its own reason."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FineTuning:
+    """How long a member fine-tunes, and for how long from its first start every attempt crashes."""
+
+    minutes: int
+    crashes_for: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,6 +71,7 @@ class History:
         absences: For how long a member's pods cannot start, from its invitation to a round.
         checkpoint_every: How often a script saves its progress, if it does.
         nodes: How many members can train at once.
+        wait: The key in `WAITS` of what the others show meanwhile.
     """
 
     minimum: int
@@ -45,15 +79,25 @@ class History:
     absences: dict[tuple[str, int], int] = field(default_factory=dict)
     checkpoint_every: int | None = None
     nodes: int = len(NAMES)
+    wait: str = "nodes"
+    fine_tunings: dict[str, FineTuning] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """Each member's accepted updates, its attempts that were stopped, and the training's time."""
+    """Each member's accepted updates, its attempts that were stopped, and the time of the rounds.
+
+    Args:
+        fine_tuned: The members that have a fine-tuned model.
+        named: Those that both the final message and a warning name as having none.
+    """
 
     updates: dict[str, int]
     lost_attempts: dict[str, int]
     minutes: int
+    fine_tuning_minutes: int = 0
+    fine_tuned: list[str] = field(default_factory=list)
+    named: list[str] = field(default_factory=list)
 
 
 def draw_history(seed: int) -> History:
@@ -74,13 +118,28 @@ def draw_history(seed: int) -> History:
     absences = {}
     for _ in range(chance.choice([0, 0, 1, 2])):
         absences[chance.choice(names), chance.randint(1, ROUNDS)] = chance.choice([30, 90, 300])
-    return History(
+    history = History(
         minimum=chance.randint(1, len(names)),
         minutes=minutes,
         absences=absences,
         checkpoint_every=chance.choice([1, 10, 10, None]),
         nodes=chance.randint(2, len(names) - 1) if chance.random() < 0.15 else len(names),
     )
+    return history if seed < FIRST_FINE_TUNING else _add_fine_tunings(history, chance)
+
+
+def _add_fine_tunings(history: History, chance: random.Random) -> History:
+    names = list(history.minutes)
+    fine_tunings = {
+        name: FineTuning(
+            minutes=chance.choice([20, 20, 50, 90, 300, 700]),
+            crashes_for=chance.choice([0, 0, 0, 1, 30, HORIZON]),
+        )
+        for name in names
+    }
+    nodes = chance.choice([1, 2, len(names), len(names)])
+    wait = chance.choice(list(WAITS))
+    return replace(history, fine_tunings=fine_tunings, nodes=nodes, wait=wait)
 
 
 @dataclass
@@ -90,13 +149,15 @@ class Player:
     history: History
     cluster: SimulatedCluster
     lost_attempts: Counter[str] = field(default_factory=Counter)
+    rounds_ended_at: datetime | None = None
+    _fine_tunes_since: dict[str, datetime] = field(default_factory=dict)
     _saved: Counter[tuple[str, int]] = field(default_factory=Counter)
     _returns_at: dict[tuple[str, int], datetime] = field(default_factory=dict)
     _started_at: dict[AttemptKey, datetime] = field(default_factory=dict)
 
     def run(self) -> None:
         cluster = self.cluster
-        until = START + HORIZON * MINUTE
+        until = START + HORIZON * MINUTE * (4 if self.history.fine_tunings else 1)
         while True:
             self._end_tasks()
             self._count_stopped_tasks()
@@ -108,13 +169,18 @@ class Player:
     def _end_tasks(self) -> None:
         for key in list(self._started_at):
             if self.cluster.now >= self._find_end(key):
-                self.cluster.succeed(key)
+                if self._crashes(key):
+                    self.cluster.fail(key)
+                else:
+                    self.cluster.succeed(key)
                 del self._started_at[key]
         self.cluster.settle()
 
     def _count_stopped_tasks(self) -> None:
         for key in self._started_at.keys() - self.cluster.active_tasks():
             worked = (self.cluster.now - self._started_at.pop(key)) // MINUTE
+            if key.role is Role.PERSONALIZE:
+                continue
             self.lost_attempts[key.participant] += 1
             if every := self.history.checkpoint_every:
                 self._saved[key.participant, key.round] += worked - worked % every
@@ -122,15 +188,26 @@ class Player:
     def _start_tasks(self) -> None:
         cluster = self.cluster
         for key in list(cluster.jobs):  # in the order of their creation
+            if key.role is Role.PERSONALIZE:
+                self.rounds_ended_at = self.rounds_ended_at or cluster.now
             is_waiting = key not in self._started_at and not cluster.jobs[key].finished
             if not is_waiting or cluster.now < self._find_return(key):
                 continue
             if len(self._started_at) < self.history.nodes:
                 cluster.mark_ready(key)
                 self._started_at[key] = cluster.now
+                if key.role is Role.PERSONALIZE:
+                    self._fine_tunes_since.setdefault(key.participant, cluster.now)
             else:
-                cluster.fail_to_start(key, "Unschedulable")
+                problem = pod_status.explain_pending(*WAITS[self.history.wait])
+                cluster.fail_to_start(key, problem.reason)
         cluster.settle()
+
+    def _crashes(self, key: AttemptKey) -> bool:
+        if key.role is not Role.PERSONALIZE:
+            return False
+        trouble = self.history.fine_tunings[key.participant].crashes_for * MINUTE
+        return self._started_at[key] < self._fine_tunes_since[key.participant] + trouble
 
     def _find_return(self, key: AttemptKey) -> datetime:
         """From when a task's pods can start."""
@@ -139,6 +216,9 @@ class Player:
         return self._returns_at.setdefault(invitation, self.cluster.now + absence)
 
     def _find_end(self, key: AttemptKey) -> datetime:
+        if key.role is Role.PERSONALIZE and not self._crashes(key):
+            needed = self.history.fine_tunings[key.participant].minutes
+            return self._started_at[key] + needed * MINUTE
         if key.role is not Role.TRAIN:
             return self._started_at[key] + MINUTE
         needed = self.history.minutes[key.participant][key.round - 1]
@@ -161,7 +241,8 @@ def play(history: History) -> Outcome:
     members = [{"name": name, "scratch": {"claimName": name}} for name in names]
     quorum = {"minimum": history.minimum, "deadline": f"{DEADLINE}m"}
     rounds = len(history.minutes[names[0]])
-    cluster = a_cluster(members, rounds=rounds, quorum=quorum)
+    more = {"personalization": {"fineTune": {}}} if history.fine_tunings else {}
+    cluster = a_cluster(members, rounds=rounds, quorum=quorum, **more)
     player = Player(history, cluster)
     # The operator polls pods that have not started, which here only costs time.
     with mock.patch.object(wake_up, "STARTUP_GRACE", HORIZON * MINUTE):
@@ -172,10 +253,17 @@ def play(history: History) -> Outcome:
         for task in rnd.status.participants
         if task.state == "Accepted"
     )
+    last = cluster.rounds[max(cluster.rounds)].status
+    rounds_end = player.rounds_ended_at or cluster.now
+    _, _, missing = cluster.training.status.message.partition("fine-tuned model is missing for")
+    warnings = " ".join(event.message for event in cluster.events if event.warning)
     return Outcome(
         updates={name: updates[name] for name in names},
         lost_attempts={name: player.lost_attempts[name] for name in names},
-        minutes=(cluster.now - START) // MINUTE,
+        minutes=(rounds_end - START) // MINUTE,
+        fine_tuning_minutes=(cluster.now - rounds_end) // MINUTE,
+        fine_tuned=[task.name for task in last.personalization if task.state == "Reported"],
+        named=[name for name in names if name in missing and f"fine-tuning by {name}" in warnings],
     )
 
 
