@@ -148,7 +148,7 @@ def write_inputs(folder: Path) -> list[str]:
     a_tokenizer().save_pretrained(folder / "base")
     for name, count in {"north": 2000, "south": 200}.items():
         prompts = (" ".join(f"w1{digit}" for digit in f"{n:04}") for n in range(count))
-        lines = (json.dumps({"prompt": prompt, "completion": "w21 w22"}) for prompt in prompts)
+        lines = (json.dumps({"prompt": prompt, "completion": "w11 w12"}) for prompt in prompts)
         (folder / name).mkdir()
         (folder / name / "notes.jsonl").write_text("\n".join(lines))
     return [f"--claim={name}={folder / name}" for name in ("base", "north", "south")]
@@ -159,7 +159,7 @@ def measure_loss(folder: Path) -> float:
     import transformers
 
     tokenizer = transformers.AutoTokenizer.from_pretrained(folder)
-    tokens = tokenizer("w3 w19 w11 w12 w13 w2 w4 w21 w22 w2", return_tensors="pt").input_ids
+    tokens = tokenizer("w3 w19 w11 w12 w13 w2 w4 w11 w12 w2", return_tensors="pt").input_ids
     labels = tokens.clone()
     labels[:, :-3] = -100
     model = transformers.AutoModelForCausalLM.from_pretrained(folder)

@@ -9,6 +9,7 @@ import peft
 import pytest
 import torch
 import transformers
+from safetensors.torch import load_file
 
 from fedtrain import export
 from fedtrain.contract import BASE_ENV, DATA_ENV, SCRATCH_ENV, ParticipantTask, Role, output_folder
@@ -43,12 +44,15 @@ def fine_tuning(site: Site, attempt: int = 1, recipe=None, **parameters) -> Part
 
 
 def open_and_measure(site: Site, out: Path) -> float:
-    """The loss of the exported fine-tuned model on the site's only test record."""
+    """The loss of the exported fine-tuned model on the site's only test record. An adapter must
+    be the same in its own folder, from which it is loaded."""
     (folder,) = site.federation.scratch.rglob("personal/*")
     export.export(folder, out)
     if (out / "adapter_config.json").exists():
         base = transformers.AutoModelForCausalLM.from_pretrained(site.base)
-        model = peft.PeftModel.from_pretrained(base, out)
+        model = peft.PeftModel.from_pretrained(base, folder)
+        file = export.ADAPTER_FILE
+        torch.testing.assert_close(load_file(folder / file), load_file(out / file), rtol=0, atol=0)
     else:
         model = transformers.AutoModelForCausalLM.from_pretrained(out)
     tokenizer = transformers.AutoTokenizer.from_pretrained(out)

@@ -178,3 +178,38 @@ def test_nobody_is_named_if_all_have_reported():
     cluster = fine_tune()
     cluster.succeed(start(cluster))
     assert cluster.settle().training.status.message == "1 round published"
+
+
+SCRATCH = {"claimName": "north-scratch"}
+RECIPE = {"name": "SFT", "data": {"files": ["notes.jsonl"]}}
+
+
+def list_saved(cluster):
+    cluster.succeed(start(cluster))
+    return [one.message for one in cluster.settle().events if one.reason == "FineTunedModelSaved"]
+
+
+def test_an_event_names_the_claim_and_the_folder_of_the_attempt_that_succeeded():
+    cluster = fine_tune([{"name": "north", "scratch": SCRATCH}, {"name": "south"}])
+    cluster.fail(start(cluster))
+    read_north(cluster)
+    wait(cluster, minutes=1)
+    (message,) = list_saved(cluster)
+    assert "in digits-1a2b3c4d/north/personal/1-2 on the claim north-scratch" in message
+
+
+@pytest.mark.promise
+def test_no_folder_is_named_for_a_site_or_with_a_budget():
+    assert not list_saved(fine_tune(AT_A_SITE))
+    north = {"name": "north", "scratch": SCRATCH}
+    assert not list_saved(fine_tune([north, {"name": "south"}], budget=True))
+
+
+@pytest.mark.parametrize("recipe", [RECIPE, None])
+def test_a_recipes_model_that_is_deleted_with_its_pod_counts_as_missing(recipe):
+    """A script may have saved its model elsewhere."""
+    cluster = fine_tune([{"name": "north", "scratch": SCRATCH}, {"name": "south"}], recipe=recipe)
+    list_saved(cluster)
+    assert cluster.training.status.message.endswith("missing for south") == bool(recipe)
+    warned = [one for one in cluster.events if one.reason == "FineTunedModelDeleted"]
+    assert len(warned) == bool(recipe)

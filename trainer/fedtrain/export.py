@@ -11,7 +11,7 @@ import argparse
 import json
 import os
 import sys
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +22,7 @@ from fedtrain.compat import strip_fabric
 from fedtrain.contract import HEAD_CONFIG_FILE, MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, split_digest
 from fedtrain.files import (
     adapter_config,
+    adapter_file,
     companion_files,
     frozen_head,
     model_config,
@@ -30,6 +31,7 @@ from fedtrain.files import (
     prediction_layers,
     sbert_layout,
 )
+from fedtrain.files.adapter_file import ADAPTER_FILE as ADAPTER_FILE
 from fedtrain.files.codecs import BFloat16
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import FLOATING, numpy_dtype, plan
@@ -40,7 +42,6 @@ from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import PIECE_BYTES, TensorWriter, read_text
 from fedtrain.verify import check_digest
 
-ADAPTER_FILE = "adapter_model.safetensors"
 DTYPES = ("fp32", "bf16")
 
 
@@ -90,13 +91,13 @@ def export(
             return out
         names = {strip_fabric(name): name for name in model.tensors}
         if is_adapter:
-            files = {ADAPTER_FILE: names | _read_aliases(folder, names)}
+            files = {ADAPTER_FILE: names | _read_aliases(folder)}
         elif sbert_layout.has_subfolders(texts):
             files, texts = sbert_layout.unpack(texts, names)
             for file, sources in files.items():
                 files[file] = {name: names[source] for name, source in sources.items()}
         elif older_readers.needs_own_head(model_config.parse_object(texts.get("config.json", ""))):
-            files = {MODEL_FILE: names | _repeat_tied_head(folder, names)}
+            files = {MODEL_FILE: names | _repeat_tied_head(folder)}
         else:
             files = {MODEL_FILE: names}
         for file, sources in files.items():
@@ -117,20 +118,13 @@ def export(
     return out / first
 
 
-def _read_aliases(folder: Path, exported: Container[str]) -> dict[str, str]:
-    """The stored name for each other name of a tied tensor. PEFT looks up all of them."""
-    schema = Schema.from_json(read_text(folder / SCHEMA_FILE))
-    aliases = {}
-    for spec in schema.tensors:
-        for alias in map(strip_fabric, spec.aliases):
-            if strip_fabric(spec.name) in exported and alias not in exported:
-                aliases[alias] = spec.name
-    return aliases
+def _read_aliases(folder: Path) -> dict[str, str]:
+    return adapter_file.map_aliases(Schema.from_json(read_text(folder / SCHEMA_FILE)))
 
 
-def _repeat_tied_head(folder: Path, exported: Container[str]) -> dict[str, str]:
+def _repeat_tied_head(folder: Path) -> dict[str, str]:
     """The aliases of a T5 whose output layer is tied, although its exported config denies that."""
-    aliases = _read_aliases(folder, exported)
+    aliases = _read_aliases(folder)
     return aliases if "lm_head.weight" in {*aliases, *map(strip_fabric, aliases.values())} else {}
 
 

@@ -407,6 +407,10 @@ class TrainingSpec(Model):
         return recipe_fine_tuning.compare_lengths(self.fine_tune_parameters, self.script_parameters)
 
 
+LOCAL_NAMESPACE = "local"
+"""That of every training of `fedtrain run`."""
+
+
 class Training(StatusModel):
     """A FederatedTraining as read from the cluster: identity, spec and status."""
 
@@ -418,6 +422,10 @@ class Training(StatusModel):
     deleting: bool = False
     spec: TrainingSpec
     status: TrainingStatus = TrainingStatus()
+
+    @property
+    def is_local(self) -> bool:
+        return self.namespace == LOCAL_NAMESPACE
 
     @classmethod
     def from_object(cls, document: dict[str, Any]) -> "Training":

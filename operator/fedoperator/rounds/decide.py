@@ -100,7 +100,7 @@ def decide(
     for number, rnd in sorted(rounds.items()):
         if rnd != before.get(number):
             changed.append(rnd)
-    new_events = events.build_events(training.spec, training.status, status, before, rounds)
+    new_events = events.build_events(training, status, before, rounds)
     return replace(plan, rounds=tuple(changed), events=new_events)
 
 

@@ -45,7 +45,7 @@ from fedtrain.common import locks
 
 _START_OVER = "use another --out"
 
-NAMESPACE = "local"
+NAMESPACE = training_api.LOCAL_NAMESPACE
 _BASE_FOLDER_FILE = "base-folder.txt"
 
 

@@ -7,7 +7,7 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.verdicts.measured import Measured, count_records
-from fedtrain.contract import drop_memorization
+from fedtrain.contract import PERSONAL_FOLDER, drop_memorization, training_folder
 
 COLUMN = "adapted"
 MAY_FORGET = "A fine-tuned model may have forgotten the other participants' cases."
@@ -19,6 +19,33 @@ class OwnScores(Measured):
     """Adds the metrics of the last global model after the participant has fine-tuned it."""
 
     adapted: Mapping[str, float] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SavedModel:
+    """A fine-tuned model's folder `path` on a participant's scratch volume."""
+
+    participant: str
+    claim: str | None
+    path: str
+
+
+def list_saved(training: Training, record: FederatedRound) -> list[SavedModel]:
+    """The models that this round's fine-tunings have left outside of sites. With a budget, only
+    a participant knows whether its script has saved one."""
+    if training.spec.budget is not None:
+        return []
+    saved = []
+    root = training_folder(training.name, training.uid)
+    for task in record.status.personalization:
+        owner = training.spec.participant(task.name)
+        if task.state != "Reported" or owner is None or owner.site is not None:
+            continue
+        if owner.scratch is not None or training.is_local:
+            path = f"{root}/{task.name}/{PERSONAL_FOLDER}/{record.spec.round}-{task.attempt}"
+            claim = owner.scratch.claim_name if owner.scratch else None
+            saved.append(SavedModel(participant=task.name, claim=claim, path=path))
+    return saved
 
 
 def find_round(training: Training, records: Iterable[FederatedRound]) -> FederatedRound | None:

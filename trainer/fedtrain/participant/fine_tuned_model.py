@@ -1,7 +1,8 @@
 """Saves the model of `personalization.fineTune` on the participant's scratch volume.
 
 A model with text files, such as a config and a tokenizer, is laid out like a global model, so that
-`fedtrain export` takes its folder.
+`fedtrain export` takes its folder. An adapter is also saved under the names that PEFT looks for, so
+that a server can mount the folder as it is.
 """
 
 import json
@@ -18,8 +19,8 @@ from fedtrain.contract import (
     read_global_history,
 )
 from fedtrain.distributed.error_sync import SyncedRanks
-from fedtrain.files import adapter_config, model_config
-from fedtrain.files.layout import Array
+from fedtrain.files import adapter_config, adapter_file, model_config
+from fedtrain.files.layout import Array, Tiles, plan
 from fedtrain.files.lora_pairs import CONFIG_FILE
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.tensorfile import TensorWriter, read_text
@@ -49,17 +50,30 @@ class FineTunedModel:
 
     def write(self, folder: Path) -> None:
         """Raises OSError and ValueError."""
-        weights, schema = self._weights, self._weights.schema
+        schema = self._weights.schema
         with TensorWriter(folder / MODEL_FILE, schema.layout(), {"format": "pt"}) as file:
-            for name in (spec.name for spec in schema.tensors):
-                for start, tile in (
-                    self._gathered[name] if weights.sharded else weights.values(name)
-                ):
-                    file.write(name, start, tile)
+            for spec in schema.tensors:
+                for start, tile in self._read_tiles(spec.name):
+                    file.write(spec.name, start, tile)
             digest = file.digest()
         if self._texts and (origin := self._store.read_manifest()) is not None:
             for name, text in self._describe(origin, digest, file.size).items():
                 (folder / name).write_text(text, encoding="utf-8", newline="")
+        if CONFIG_FILE in self._texts:
+            self._write_adapter(folder / adapter_file.ADAPTER_FILE)
+
+    def _read_tiles(self, name: str) -> Tiles:
+        return self._gathered[name] if self._weights.sharded else self._weights.values(name)
+
+    def _write_adapter(self, path: Path) -> None:
+        schema = self._weights.schema
+        stored = {info.name: info for info in schema.layout()}
+        sources = sorted(adapter_file.map_names(schema).items())
+        layout = plan((name, stored[one].dtype, stored[one].shape) for name, one in sources)
+        with TensorWriter(path, layout, {"format": "pt"}, algorithm=None) as file:
+            for name, source in sources:
+                for start, tile in self._read_tiles(source):
+                    file.write(name, start, tile)
 
     def _describe(self, origin: Manifest, digest: str, size: int) -> dict[str, str]:
         """The texts, schema and manifest, which keep the history of the global model `origin`."""

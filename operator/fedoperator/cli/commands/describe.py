@@ -21,6 +21,7 @@ from fedoperator.cli import hints, metric_columns, parsing, private_scores, site
 from fedoperator.cli.commands.site.listing import print_sites
 from fedoperator.client import site_reader, training_reader
 from fedoperator.client.export_command import format_export
+from fedoperator.client.training_reader import LocalSource, Source
 from fedoperator.common import escape
 from fedoperator.common.formatting import (
     format_score,
@@ -43,6 +44,7 @@ from fedoperator.verdicts import (
     better_round,
     by_label,
     direction,
+    fine_tuned,
     guarantee,
     result,
     waiting,
@@ -118,6 +120,7 @@ def run(options: argparse.Namespace) -> int:
         print(line)
     if (own or training.status.baselines) and not options.all:
         print("\n--all compares all metrics and models.")
+    _print_saved_models(found, training, records, show_all=options.all)
     shown = [r for r in records if r.spec.round > 0][0 if options.all else -_MAX_ROUNDS :]
     _print_rounds(training, shown, show_all=options.all)
     scores = result.find_headline(training, records) or result.ModelScores(round=0)
@@ -152,6 +155,27 @@ def _print_section(headers: Sequence[str], rows: Sequence[Sequence[object]], *, 
     if rows:
         print()
         table.print_table(headers, rows, fit=fit)
+
+
+def _print_saved_models(
+    found: Source, training: Training, records: Sequence[FederatedRound], *, show_all: bool
+) -> None:
+    record = fine_tuned.find_round(training, records)
+    saved = fine_tuned.list_saved(training, record) if record else []
+    if not saved:
+        return
+    shown = saved if show_all else saved[:_MAX_SITES]
+    if isinstance(found, LocalSource):
+        folders = [
+            (one.participant, found.folder.scratch(one.participant) / one.path) for one in shown
+        ]
+        _print_section(("participant", "fine-tuned model"), folders, fit=False)
+    else:
+        rows = [(one.participant, one.claim, one.path) for one in shown]
+        _print_section(("participant", "claim", "fine-tuned model"), rows, fit=False)
+    if len(shown) < len(saved):
+        print("--all shows more.")
+    print(fine_tuned.MAY_FORGET)
 
 
 def _print_rounds(training: Training, records: Sequence[FederatedRound], *, show_all: bool) -> None:
@@ -213,7 +237,7 @@ def summarize(
         *_describe_progress(training, interrupted),
         *_describe_activity(view),
         *_describe_models(training, records),
-        *(_describe_budget(training, records[-1]) if records else ()),
+        *(_describe_budget(training, records) if records else ()),
         *_describe_sealing(training),
         ("Idle time", waiting_text.describe(training.spec, records)),
         ("Warning", accelerator_warning.find_warning(training.spec) or ""),
@@ -285,20 +309,33 @@ def _describe_models(
         yield "Digest", delivered.model.digest
 
 
-def _describe_budget(training: Training, last: FederatedRound) -> Iterator[tuple[str, str]]:
-    spec = training.spec
+def _describe_budget(
+    training: Training, records: Sequence[FederatedRound]
+) -> Iterator[tuple[str, str]]:
+    spec, last = training.spec, records[-1]
     if spec.budget is None:
         return
     yield "Budget", f"epsilon {spec.budget.epsilon:.15g} per person at delta {spec.budget.delta:g}"
     if spec.shares_noise and not spec.is_rehearsal:
         yield "Guarantee", describe_shared_noise()
     ranked = sorted(privacy_budget.epsilons(spec, last).items(), key=lambda item: -item[1])
-    spent = [f"{name} {format_epsilon(epsilon)}" for name, epsilon in ranked]
+    # An attempt that was stopped or has failed may have charged its ledger, but reports nothing.
+    ended = (task for r in records for task in r.status.participants if not task.is_open)
+    newest = {task.name: task for task in ended}
+    unreported = {name for name, task in newest.items() if _hides_spending(task)}
+    spent = []
+    for name, epsilon in ranked:
+        bound = "at least " if name in unreported else ""
+        spent.append(f"{name} {bound}{format_epsilon(epsilon)}")
     yield "Spent", join_first(spent, _MAX_BUDGETS) or "nothing"
     for sentence in guarantee.judge_training(training).explain():
         yield "Caveat", sentence
     if exhausted := privacy_budget.list_spent(spec, last):
         yield "Exhausted", f"{', '.join(exhausted)} (no longer invited)"
+
+
+def _hides_spending(task: TaskStatus) -> bool:
+    return task.is_lost and task.epsilon is None and not privacy_budget.is_spent(task)
 
 
 def _describe_sealing(training: Training) -> Iterator[tuple[str, str]]:

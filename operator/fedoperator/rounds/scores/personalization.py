@@ -4,11 +4,15 @@ This begins once a model is published, evaluated and certain to be the last. `fi
 says how long it may take. A lost fine-tuning does not fail the training, but its end names it.
 """
 
+from collections.abc import Iterator
+
 from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.task_status import FineTuneStatus, any_open
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.formatting import join_first
+from fedoperator.rounds.plan import Event
 from fedoperator.rounds.scores import early_stopping, evaluation
+from fedoperator.verdicts import fine_tuned
 from fedtrain.contract import Role
 
 
@@ -42,14 +46,49 @@ def has_idle_participants(rounds: Rounds) -> bool:
     return any_open(tuned) and not all(task.is_open for task in tuned)
 
 
-def describe_missing(rounds: Rounds) -> str:
+def describe_missing(training: Training, rounds: Rounds) -> str:
     """`; the fine-tuned model is missing for north`, to end a message with, or an empty text.
 
     With a privacy budget, a task is reported however its script ends, so this reveals only who was
     late or could not run it.
     """
-    names = [task.name for task in _list_tasks(rounds) if task.is_lost and task.state != "Dropped"]
-    return f"; the fine-tuned model is missing for {join_first(names, 3)}" if names else ""
+    names = [
+        task.name
+        for task in _list_tasks(rounds)
+        if (task.is_lost and task.state != "Dropped") or _was_deleted(training, task)
+    ]
+    return f"; the fine-tuned model is missing for {join_first(names, 10)}" if names else ""
+
+
+def list_events(
+    training: Training, old: FederatedRound | None, rnd: FederatedRound
+) -> Iterator[Event]:
+    """Say on a cluster where each new model is, or that it had no place to stay."""
+    if training.is_local or rnd is old:
+        return
+    earlier = old.status.personalization if old else []
+    known = {task.name for task in earlier if task.state == "Reported"}
+    for model in fine_tuned.list_saved(training, rnd):
+        if model.participant not in known:
+            text = (
+                f"the fine-tuned model of {model.participant} is in {model.path} on the claim "
+                f"{model.claim}. {fine_tuned.MAY_FORGET}"
+            )
+            yield Event(reason="FineTunedModelSaved", message=text)
+    for task in rnd.status.personalization:
+        if task.name not in known and _was_deleted(training, task):
+            text = (
+                f"{task.name} has no scratch claim, so its fine-tuned model is deleted with its pod"
+            )
+            yield Event(reason="FineTunedModelDeleted", message=text, warning=True)
+
+
+def _was_deleted(training: Training, task: FineTuneStatus) -> bool:
+    """Whether a recipe has saved its model in an emptyDir. A script may have saved it elsewhere."""
+    if task.state != "Reported" or training.is_local or training.spec.recipe is None:
+        return False
+    owner = training.spec.participant(task.name)
+    return owner is not None and not owner.has_scratch
 
 
 def _list_tasks(rounds: Rounds) -> list[FineTuneStatus]:

@@ -18,7 +18,7 @@ from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.score_status import NOT_FINITE
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.task_status import TaskStatus
-from fedoperator.api.training import TrainingSpec
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.formatting import join_first, pluralize
 from fedoperator.rounds.jobs import queueing, turns
 from fedoperator.rounds.model import initial_model
@@ -26,7 +26,14 @@ from fedoperator.rounds.observed import UPLOAD_OVERDUE
 from fedoperator.rounds.participants import absence, quarantine, weight_warning
 from fedoperator.rounds.plan import Event
 from fedoperator.rounds.privacy import abandonment, privacy_budget
-from fedoperator.rounds.scores import evaluation, scoring, script_warnings, target, totals
+from fedoperator.rounds.scores import (
+    evaluation,
+    personalization,
+    scoring,
+    script_warnings,
+    target,
+    totals,
+)
 from fedoperator.rounds.status import output_status, round_warnings
 from fedoperator.verdicts import by_label, coverage, direction, result
 from fedtrain.contract import count_alone_rounds
@@ -36,12 +43,9 @@ _MAX_SIMILAR_WARNINGS = 5
 
 
 def build_events(
-    spec: TrainingSpec,
-    before: TrainingStatus,
-    after: TrainingStatus,
-    rounds_before: Rounds,
-    rounds_after: Rounds,
+    training: Training, after: TrainingStatus, rounds_before: Rounds, rounds_after: Rounds
 ) -> tuple[Event, ...]:
+    spec, before = training.spec, training.status
     found: list[Event] = []
     if after.observed_generation != before.observed_generation:
         found.extend(_spec_events(spec))
@@ -59,6 +63,7 @@ def build_events(
         earlier = previous.status if previous else RoundStatus()
         found.extend(initial_model.list_events(spec, old_status, rnd.status))
         found.extend(_round_events(spec, number, old_status, rnd.status, earlier))
+        found.extend(personalization.list_events(training, old, rnd))
         if _is_evaluated(rnd.status) and not _is_evaluated(old_status):
             found.extend(_not_finite_events(number, rnd.status))
             found.extend(_missing_metric_events(spec, number, rnd.status))

@@ -98,7 +98,7 @@ def _describe_result(training: Training, rounds: Rounds) -> str:
         best_round = None if result.chosen_by is None else result.round
         clauses.append(status_text.describe_result(best_round, list_caveats(result)))
     text = "".join(f"; {clause}" for clause in clauses if clause)
-    text += personalization.describe_missing(rounds)
+    text += personalization.describe_missing(training, rounds)
     return text + baselines.describe_missing(status.baselines)
 
 

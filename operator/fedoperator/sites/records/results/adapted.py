@@ -15,6 +15,9 @@ from fedtrain.cards import model_card, recipe_file
 
 SUFFIX = ".adapted"
 
+_SECOND_COPY = "adapter_model.safetensors"
+"""An adapter's tensors once more, which the export writes again."""
+
 _TENSORS_CARD = (
     "# Fine-tuned model\n\n{}\n\nThe script gave no files with its model, so load "
     f"`{contract.MODEL_FILE}` into that model with `load_state_dict`.\n"
@@ -36,7 +39,10 @@ def store(
     # A script can write to its scratch, so the conversion must not read there.
     copy = out.with_name(contract.TEMPORARY_PREFIX + out.name)
     copy.mkdir(parents=True)
-    for path in {source / contract.MODEL_FILE, *nofollow.list_folder(scratch, source)}:
+    paths = {source / contract.MODEL_FILE, *nofollow.list_folder(scratch, source)}
+    if source / contract.MANIFEST_FILE in paths:
+        paths.discard(source / _SECOND_COPY)
+    for path in paths:
         with nofollow.open_file(scratch, path) as file, (copy / path.name).open("wb") as target:
             shutil.copyfileobj(file, target)
     if (copy / contract.MANIFEST_FILE).exists():
