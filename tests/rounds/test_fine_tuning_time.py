@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 
 from fedoperator.rounds.observed import AWAITING_TURN, SITE_AWAY, Failure, Problem, WorkloadState
+from fedoperator.verdicts.fine_tuned import list_saved as list_local
 from fedtrain.contract import Role
 from tests.support.rounds.resident_simulator import ResidentCluster
 from tests.support.rounds.simulator import SimulatedCluster, a_training, with_a_budget
@@ -180,6 +181,21 @@ def test_nobody_is_named_if_all_have_reported():
     assert cluster.settle().training.status.message == "1 round published"
 
 
+@pytest.mark.parametrize("participants", [2, AT_A_SITE])
+def test_one_that_waits_for_room_again_has_a_new_deadline_to_start(participants):
+    cluster = fine_tune(participants)
+    for minutes in (2, 180):
+        cluster.fail_to_start(key := cluster.task("north", Role.PERSONALIZE), "Unschedulable")
+        read_north(cluster)
+        wait(cluster, minutes=minutes)
+        cluster._replace(key, problem=None)
+        assert read_north(cluster).state == "Invited"
+        start(cluster)
+        cluster.fail(key, Failure.FREE)
+        read_north(cluster)
+        wait(cluster, minutes=1)
+
+
 SCRATCH = {"claimName": "north-scratch"}
 RECIPE = {"name": "SFT", "data": {"files": ["notes.jsonl"]}}
 
@@ -200,7 +216,11 @@ def test_an_event_names_the_claim_and_the_folder_of_the_attempt_that_succeeded()
 
 @pytest.mark.promise
 def test_no_folder_is_named_for_a_site_or_with_a_budget():
-    assert not list_saved(fine_tune(AT_A_SITE))
+    cluster = fine_tune(AT_A_SITE)
+    assert not list_saved(cluster)
+    local = cluster.training.replace(namespace="local")
+    assert [one.participant for one in list_local(local, cluster.round(1))] == ["south"]
+    assert not list_local(local.replace(resource_version="7"), cluster.round(1))
     north = {"name": "north", "scratch": SCRATCH}
     assert not list_saved(fine_tune([north, {"name": "south"}], budget=True))
 

@@ -425,7 +425,8 @@ class Training(StatusModel):
 
     @property
     def is_local(self) -> bool:
-        return self.namespace == LOCAL_NAMESPACE
+        """A cluster may have a namespace of that name too, but its objects have a version."""
+        return self.namespace == LOCAL_NAMESPACE and not self.resource_version
 
     @classmethod
     def from_object(cls, document: dict[str, Any]) -> "Training":

@@ -57,6 +57,9 @@ _BY_POLICY = re.compile("denied (the )?request")
 
 _CHART_RESOURCES = "the chart's trainingPods.aggregationResources"
 
+_CLAIMS = "trainer.resourceClaims while the training is suspended"
+_CLAIMS_AT_SITE = "the consent's spec.give.trainer.resourceClaims"
+
 _ABOUT_USER = re.compile("runAsUser|runAsGroup|fsGroup")
 """How OpenShift's security context constraints, or a policy, reject the user or group of a pod."""
 
@@ -132,7 +135,7 @@ def explain_pending(
             return problem
     if last := pod_events.find_last_warning(events, pods):
         if last.get("reason") == pod_events.CLAIM_NOT_CREATED:
-            return _explain_resource_claim(last.get("message") or "")
+            return _explain_resource_claim(last.get("message") or "", in_site)
         text = _FORBIDDEN_PREFIX.sub("", last.get("message") or "")
         if last.get("reason") == "FailedCreate":
             text = add_user_remedy(text)
@@ -158,12 +161,12 @@ def _describe_ignored(pod: View) -> str:
     return f"no scheduler has picked up pod {name}; {question}?"
 
 
-def _explain_resource_claim(text: str) -> Problem:
+def _explain_resource_claim(text: str, in_site: bool) -> Problem:
     """Why Kubernetes cannot make a pod's resource claim from its template."""
     if template := re.search(r'resource claim template "([^"]+)": .* not found', text):
         message = (
             f"ResourceClaimTemplate {template[1]!r} does not exist; create it, or correct "
-            "trainer.resourceClaims"
+            f"{_CLAIMS_AT_SITE if in_site else _CLAIMS}"
         )
         return Problem(reason=pod_events.CLAIM_NOT_CREATED, message=message)
     message = _CLAIM_PREFIX.sub("its resource claim is refused: ", text)

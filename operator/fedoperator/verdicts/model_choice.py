@@ -80,7 +80,7 @@ def list_advice(
     if offer is None:
         lines.append(
             "`fedtrain export` gives the shared model, and with `--adapted PARTICIPANT` a "
-            "fine-tuned one; a site already has its own."
+            "fine-tuned one; a site's own stays at the site."
         )
     return lines
 

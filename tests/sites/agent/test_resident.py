@@ -129,6 +129,12 @@ def test_a_crash_costs_one_attempt_and_its_text_stays(site: Site, fault: str, wh
 
 
 @for_release
+def test_a_script_ends_after_its_fine_tuning(site: Site) -> None:
+    site.start()
+    pid = site.pid(site.offer(1, role=Role.PERSONALIZE))
+    until(lambda: site.has_left_its_loop(pid))
+
+
 def test_a_script_that_leaves_its_loop_costs_the_next_task_no_attempt(site: Site) -> None:
     site.start(ROUND_1="leave")
     assert site.train(1) != site.train(2)

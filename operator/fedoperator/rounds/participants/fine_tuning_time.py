@@ -17,7 +17,7 @@ from fedoperator.rounds.participants.extra_time import LONGEST, MAX_DEADLINES
 
 
 def track(context: Context, before: TaskStatus, task: TaskStatus) -> TaskStatus:
-    """Note when a fine-tuning was first interrupted, when it first found room, and since when its
+    """Note when a fine-tuning was first interrupted, when it found room, and since when its
     site has been away. `task` is what the latest report has made of `before`."""
     if not isinstance(task, FineTuneStatus):
         return task
@@ -29,12 +29,23 @@ def track(context: Context, before: TaskStatus, task: TaskStatus) -> TaskStatus:
         interrupted_at = interrupted_at or context.now
     turn_at = task.turn_at
     if before.reason in LACKING_ROOM and task.reason not in LACKING_ROOM:
-        turn_at = turn_at or context.now
+        turn_at = context.now if _may_have_new_turn(context, task) else turn_at
     away_since = None
     if task.state == "Running" and reasons.has_trait(task.reason, Trait.ABSENT):
         away_since = task.away_since or context.now
     tracked = task.replace(interrupted_at=interrupted_at, turn_at=turn_at, away_since=away_since)
     return task if tracked == task else tracked
+
+
+def _may_have_new_turn(context: Context, task: FineTuneStatus) -> bool:
+    """One that has lost its pods may wait for room again, but not for ever."""
+    deadline = _read_deadline(context)
+    if task.turn_at is None or deadline is None:
+        return True
+    if task.interrupted_at is None:
+        return False
+    longest = min(deadline * MAX_DEADLINES, LONGEST)
+    return context.now <= context.find_end(task.interrupted_at, longest)
 
 
 def count_retries(context: Context, task: TaskStatus) -> int:

@@ -336,6 +336,8 @@ class ResidentRunner(Runner):
         offer = script.task.offer
         if offer.task.uid not in trainings:
             return "the training has no more tasks for it"
+        if offer.task.role is Role.PERSONALIZE:  # the others may need hours for theirs
+            return "fine-tuning was its last task"
         limit = min(self._idle_limit, offer.idle_timeout or self._idle_limit)
         if time.monotonic() - script.idle_since >= limit:
             return f"it has been idle for {limit:g} s"

@@ -8,13 +8,14 @@ from fedoperator.api.consent_settings import SiteTrainer
 from fedoperator.common.formatting import truncate
 from fedoperator.resources.job_status import UNSCHEDULED
 from fedoperator.resources.metadata import Object
+from fedoperator.resources.pod_events import CLAIM_NOT_CREATED
 from fedoperator.rounds.observed import VOLUME_CONFLICT, WorkloadState, WorkloadStatus
 from fedoperator.sites.agent.chart_settings import ChartSettings
 
 _ANNOTATION = "fedtrain.dev/site-settings"
 _TRIAL = "trial"
 _PULL_FAILED = "ImagePullFailed"
-_REASONS = {_PULL_FAILED, "FailedCreate", VOLUME_CONFLICT, *UNSCHEDULED}
+_REASONS = {_PULL_FAILED, "FailedCreate", CLAIM_NOT_CREATED, VOLUME_CONFLICT, *UNSCHEDULED}
 
 REMEDY = (
     "a site's owner sets imageRepository, resources and schedulerName in the consent's "
