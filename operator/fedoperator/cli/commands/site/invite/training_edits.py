@@ -53,8 +53,10 @@ def edit(found: Manifest, options: argparse.Namespace) -> list[str]:
     _set_person(spec, options)
     if count < MIN_QUORUM and (spec.get("privacy") or {}).get("rehearsal"):
         _leave_shared_noise(spec)
+    remarks = []
     if options.epsilon is not None:
         if project_folders.is_project(found.training):
+            remarks += _warn_of_doubled_rate(spec)
             _undo_open_tuning(spec)
         _set_budget(spec, options.epsilon)
     if options.earlier:
@@ -66,7 +68,7 @@ def edit(found: Manifest, options: argparse.Namespace) -> list[str]:
     if options.holders or has_roster(spec):
         _check_members(found, options)
         _set_roster(found, options)
-    remarks = _fit_to_sealing(spec, options.norm_bound)
+    remarks += _fit_to_sealing(spec, options.norm_bound)
     if options.epsilon is not None or options.holders:
         remarks += conflicts.remove_forbidden(found.training)
     return remarks
@@ -118,6 +120,18 @@ def _set_person(spec: Spec, options: argparse.Namespace) -> None:
         data["oneRecordPerPatient"] = True
     elif options.epsilon and not (columns.get("patient") or data.get("oneRecordPerPatient")):
         raise UsageError(project.NEEDS_PERSON)
+
+
+def _warn_of_doubled_rate(spec: Spec) -> list[str]:
+    """The manifest does not show whether its rate is still the one that `init` has chosen."""
+    recipe = spec.get("recipe") or {}
+    is_unequal = spec.get("personalization") or one_model.has_rate(recipe)
+    if spec.get("privacy") or spec.get("weight") != {"by": "Uniform"} or not is_unequal:
+        return []
+    return [
+        "spec.weight is removed; if `init` has doubled recipe.learningRate for unequal "
+        "participants, halve it"
+    ]
 
 
 def _undo_open_tuning(spec: Spec) -> None:
