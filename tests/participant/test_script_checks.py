@@ -1,5 +1,6 @@
 """A habit that goes wrong in rounds is named, the advised line cures it, and nothing changes."""
 
+import copy
 import json
 import pickle
 import subprocess
@@ -111,6 +112,79 @@ def warmed_by_hand():
         rnd.submit(samples=200)
 
 
+def by_epochs(epochs=1, cured=False, warm_up=5):
+    """Sets the next epoch's rate at the end of each epoch, as timm does."""
+    model, optimizer = build()
+
+    def set_rate(epoch):
+        optimizer.param_groups[0]["lr"] = 1e-5 + 0.1 * min(epoch, warm_up) / warm_up
+
+    set_rate(0)
+    for rnd in rounds(model, optimizer=optimizer):
+        first = (rnd.number - 1) * epochs
+        if cured:
+            set_rate(first)
+        for epoch in range(first, first + epochs):
+            train(model, optimizer, BATCHES[:2])
+            set_rate(epoch + 1)
+        rnd.submit(samples=200)
+
+
+def decayed_in_each_round(*steps):
+    model, optimizer = build()
+    for rnd in rounds(model, optimizer=optimizer):
+        count = steps[rnd.number - 1]
+        scheduler = lr_scheduler.CosineAnnealingLR(optimizer, count)
+        train(model, optimizer, BATCHES[:1] * count, scheduler)
+        rnd.submit(samples=200)
+
+
+def adversarial(cured=False, keep=lambda rnd: None):
+    model, optimizer = build()
+    critic = torch.nn.Linear(2, 1)
+    for_critic = torch.optim.SGD(critic.parameters(), lr=0.1)
+    given = torch.nn.ModuleDict({"model": model, "other": critic}) if cured else model
+    for rnd in rounds(given):
+        train(critic, for_critic, BATCHES[:2])
+        train(model, optimizer, BATCHES[:2])
+        keep(rnd)
+        rnd.submit(samples=200)
+
+
+def copied(steps_model=False):
+    model, optimizer = build()
+    for rnd in rounds(model):
+        twin = copy.deepcopy(model)
+        train(twin, torch.optim.SGD(twin.parameters(), lr=0.1), BATCHES[:2])
+        model.load_state_dict(twin.state_dict())
+        if steps_model:
+            train(model, optimizer, BATCHES[:2])
+        rnd.submit(samples=200)
+
+
+def with_master_weights():
+    """Only the first layer has copies, as if it alone were in bfloat16."""
+    model, _ = build()
+    masters = [torch.nn.Parameter(one.detach().clone()) for one in model[0].parameters()]
+    optimizer = torch.optim.SGD([*masters, *model[1:].parameters()], lr=0.1)
+    for rnd in rounds(model):
+        model(BATCHES[0]).sum().backward()
+        for master, one in zip(masters, model[0].parameters(), strict=True):
+            master.grad = one.grad.clone()
+        optimizer.step()
+        rnd.submit(samples=200)
+
+
+def with_personal_model():
+    model, optimizer = build()
+    personal = copy.deepcopy(model)
+    own = torch.optim.SGD(personal[2].parameters(), lr=0.1)
+    for rnd in rounds(model, personal=personal, personal_optimizer=own):
+        train(model, optimizer, BATCHES[:2])
+        train(personal, own, BATCHES[:2])
+        rnd.submit(samples=200)
+
+
 def split(cured=False):
     def make_parts(_=None):
         generator = torch.Generator().manual_seed(0) if cured else torch.default_generator
@@ -144,6 +218,9 @@ MISTAKES = {
     "warm-up": (partial(scheduled, lr_scheduler.LinearLR, True), "ScheduleRestarts"),
     "warm-up by hand": (warmed_by_hand, "ScheduleRestarts"),
     "split": (split, "SplitChanges"),
+    "a rate for the next epoch": (by_epochs, "ScheduleRestarts"),
+    "a rate for the next of two epochs": (partial(by_epochs, 2, warm_up=9), "ScheduleRestarts"),
+    "a second module": (adversarial, "OutsideModel"),
 }
 CURES = {
     "sampler": partial(sampled, cured=True),
@@ -153,6 +230,9 @@ CURES = {
     "late decay": partial(continued, lambda step: 0.1 ** (step // 30), 1),
     "warm-up": partial(continued, lambda step: step / 100, 2),
     "split": partial(split, cured=True),
+    "a rate for the next epoch": partial(by_epochs, cured=True),
+    "a rate for the next of two epochs": partial(by_epochs, 2, cured=True, warm_up=3),
+    "a second module": partial(adversarial, cured=True),
 }
 HARMLESS = {
     "whole epochs": partial(sampled, part=lambda loader, _: islice(loader, 3), batch=32),
@@ -163,6 +243,14 @@ HARMLESS = {
     "one step in every round": partial(stepped, 1, 1, 1),
     "a whole schedule": partial(scheduled, lambda o: lr_scheduler.StepLR(o, 4), True),
     "a short warm-up": partial(scheduled, lambda o: lr_scheduler.LinearLR(o, total_iters=3), True),
+    "a decay in each round": partial(decayed_in_each_round, 4, 4, 4),
+    "a decay in rounds of different lengths": partial(decayed_in_each_round, 4, 6, 5),
+    "a module in rnd.state": partial(adversarial, keep=lambda rnd: rnd.state.update(critic=[1])),
+    "a module in rnd.scratch": partial(adversarial, keep=lambda rnd: rnd.scratch),
+    "a copy": copied,
+    "a copy and the model": partial(copied, steps_model=True),
+    "copies in float32": with_master_weights,
+    "a personal model": with_personal_model,
 }
 
 
@@ -214,6 +302,11 @@ def test_the_scripts_of_the_guide_get_no_warning(tmp_path):
 
 def test_an_evaluation_reports_another_split_than_the_training_had(tmp_path):
     assert play(split, tmp_path, tasks=[{}, {"role": "evaluate"}]).reported[1] == "SplitChanges"
+
+
+def test_a_warm_up_that_ends_within_a_round_is_named_too(tmp_path):
+    played = play(partial(by_epochs, 4, warm_up=2), tmp_path)
+    assert played.reported[1] == "ScheduleRestarts"
 
 
 def test_a_second_attempt_may_repeat_its_round(tmp_path):

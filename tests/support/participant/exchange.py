@@ -28,6 +28,7 @@ from fedtrain.contract import (
     encode_task,
     evaluation_folder,
     global_folder,
+    output_folder,
     update_folder,
 )
 
@@ -111,6 +112,11 @@ class Exchange:
         task = self._task(**known | changes)
         task = replace(task, participant=participant, attempt=attempt)
         return replace(task, output=update_folder(participant, task.round, attempt))
+
+    def fine_tune(self, **changes: Any) -> ParticipantTask:
+        task = self.train(**changes)
+        output = output_folder(Role.PERSONALIZE, "north", task.round, 1)
+        return replace(task, role=Role.PERSONALIZE, output=output)
 
     def evaluate(self, **changes: Any) -> ParticipantTask:
         known = {"role": Role.EVALUATE, "round": 0, "model": self.model, "output": ""}

@@ -347,12 +347,20 @@ def home_folder(task: ParticipantTask) -> Path:
     return root / training_folder(task.training, task.uid) / task.participant
 
 
+_CACHE = "scratch"
+
+
 def cache_folder(task: ParticipantTask | None) -> Path:
     """The folder `rnd.scratch`, created if needed. task: the task, or None outside a federation."""
-    folder = (participant_folder(task) if task is not None else _get_temporary_root()) / "scratch"
+    folder = (participant_folder(task) if task is not None else _get_temporary_root()) / _CACHE
     with scratch_errors("ScratchNotWritable"):
         publication.make_folder(folder)
     return folder
+
+
+def has_cache_folder(task: ParticipantTask) -> bool:
+    """Whether the participant's script has used `rnd.scratch`."""
+    return (participant_folder(task) / _CACHE).exists()
 
 
 def append(task: ParticipantTask, name: str, text: str) -> Path:

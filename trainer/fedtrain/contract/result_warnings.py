@@ -22,6 +22,8 @@ SCHEDULE_RESTARTS = "ScheduleRestarts"
 SPLIT_CHANGES = "SplitChanges"
 RANKS_DIFFER = "RanksDiffer"
 SCORES_DIFFER = "ScoresDiffer"
+NOISE_SEEDED = "NoiseSeeded"
+OUTSIDE_MODEL = "OutsideModel"
 
 SCRIPT_WARNINGS = {
     SAME_BATCHES: (
@@ -36,8 +38,9 @@ SCRIPT_WARNINGS = {
         "epochs, reset the counter inside the loop over rounds, as in `step = 0`"
     ),
     SCHEDULE_RESTARTS: (
-        "the learning rate schedule restarts in every round, after a single step or while still "
-        "warming up; create it inside the loop as `LambdaLR(optimizer, lambda step: "
+        "the learning rate schedule restarts in every round, which resets the rate that the last "
+        "one left; begin each round by setting its rate, as with timm's `scheduler.step(epoch)`, "
+        "or create the schedule inside the loop as `LambdaLR(optimizer, lambda step: "
         "0.99 ** (step + (rnd.number - 1) * n))`, with your own formula, where n is how often a "
         "round calls `scheduler.step()`, or use `hf.train_across_rounds` for a Transformers Trainer"
     ),
@@ -52,6 +55,16 @@ SCRIPT_WARNINGS = {
     SCORES_DIFFER: (
         "the ranks returned different scores, and only rank 0's are reported; evaluate all records "
         "on every rank, or add up their sums and counts with `torch.distributed.all_reduce(totals)`"
+    ),
+    NOISE_SEEDED: (
+        "the script seeds torch in a round, so whoever knows that seed can subtract Opacus's noise "
+        "from the update, and its epsilon means nothing; move `torch.manual_seed(...)` above the "
+        "loop over rounds, or use `rnd.train_privately`"
+    ),
+    OUTSIDE_MODEL: (
+        "an optimizer trains parameters beside the model's, which are not averaged, and which a "
+        "new process loses; write `rounds(nn.ModuleDict({'model': model, 'other': other}))`, and "
+        "list those that must stay at the participant in spec.exchange.exclude, such as `other.*`"
     ),
 }
 """The words for each habit of a script that goes wrong in rounds, for its log and the operator."""

@@ -13,12 +13,14 @@ from collections.abc import Callable, Iterator
 from types import CodeType
 from typing import Any
 
-from transformers import Trainer, set_seed
+import transformers
+from transformers import Trainer
 from transformers.trainer_pt_utils import LabelSmoother
 
 from fedtrain import compat
 from fedtrain.errors import ContractError
 from fedtrain.hf.round_optimizer import OPTIMIZER_ARGUMENTS, OptimizerSettings
+from fedtrain.participant import opacus_noise
 from fedtrain.participant.round import Round
 
 BeforeRound = Callable[[Round], None]
@@ -53,6 +55,12 @@ _READ_AT_START = {
 _PREPARED_BY_TRL = {"max_length", "packing", "loss_type"}
 """TRL's trainers mention these later, but have built their data and loss from them before."""
 _LIBRARIES = ("transformers.", "trl.", "sentence_transformers.")
+
+
+def set_seed(seed: int) -> None:
+    """Seed the global generators as Transformers does, unless that would reveal Opacus's noise."""
+    transformers.set_seed(seed)
+    opacus_noise.hide_seeds()
 
 
 class RoundArguments:

@@ -12,7 +12,6 @@ from transformers import (
     Trainer,
     TrainerCallback,
     TrainerState,
-    set_seed,
 )
 from transformers.trainer_utils import TrainOutput, align_special_tokens, has_length
 
@@ -28,7 +27,7 @@ from fedtrain.hf.private_checks import check_trainer
 from fedtrain.hf.private_log import find_private_task, redirect_log
 from fedtrain.hf.private_training import Patients, train_round
 from fedtrain.hf.reference_model import watch_reference
-from fedtrain.hf.round_arguments import BeforeRound, RoundArguments
+from fedtrain.hf.round_arguments import BeforeRound, RoundArguments, set_seed
 from fedtrain.participant.loop import rounds
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate

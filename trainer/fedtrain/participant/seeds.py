@@ -17,6 +17,8 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
+from fedtrain.participant import opacus_noise
+
 
 def derive(
     seed: int, round_number: int, participant: str, rank: int | None = None, secret: str = ""
@@ -31,7 +33,8 @@ def derive(
 
 
 def reseed(seed: int) -> None:
-    """Seed the generators of Python, and of numpy and torch (all devices) if they are loaded."""
+    """Seed the generators of Python, and of numpy and torch (all devices) if they are loaded.
+    A script that uses Opacus gets secret states instead."""
     random.seed(seed)
     if "numpy" in sys.modules:
         import numpy
@@ -41,6 +44,7 @@ def reseed(seed: int) -> None:
         import torch
 
         torch.manual_seed(seed)
+    opacus_noise.hide_seeds()
 
 
 def get_rng_states() -> dict[str, Any]:
@@ -74,3 +78,4 @@ def set_rng_states(states: Mapping[str, Any]) -> None:
             # Until CUDA starts, torch only queues this call, and an earlier seed would undo it.
             torch.cuda.init()  # type: ignore[no-untyped-call]
             torch.cuda.set_rng_state(state, device)
+    opacus_noise.hide_seeds()  # the states may be from before it was imported

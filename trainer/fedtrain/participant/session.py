@@ -140,7 +140,9 @@ class Session:
 
     def _begin_checks(self) -> None:
         if is_checked(self.store.task, self.model):
-            self.checks = ScriptChecks(self.store.task, self.ranks)
+            personal = self.layers.personal
+            models = [self.model] if personal is None else [self.model, personal.model]
+            self.checks = ScriptChecks(self.store.task, self.ranks, models)
 
     def _check_privacy(self) -> None:
         """Check that the task's budget covers the script, or that the task may run without one."""
@@ -302,7 +304,8 @@ class Session:
     def _check_script(self) -> None:
         """Warn of the script's habits in the round that it has just trained; collective."""
         if self.checks is not None and self.checkpointer is not None:
-            self.checks.check_round(self.weights, is_resumed=self.checkpointer.has_resumed)
+            is_resumed = self.checkpointer.has_resumed
+            self.checks.check_round(self.weights, is_resumed=is_resumed, has_state=bool(self.state))
 
     def _spend_budget(self, submission: Submission, private: "LocalRound") -> Submission:
         """Confirm the round in the privacy ledger; return the submission without its metrics.

@@ -6,7 +6,10 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from fedtrain.checkpoint import round_state
 from fedtrain.contract import (
+    NOISE_SEEDED,
+    OUTSIDE_MODEL,
     RANKS_DIFFER,
     SCORES_DIFFER,
     SCRIPT_CHECKS_ENV,
@@ -43,7 +46,7 @@ class ScriptChecks:
     A rank whose checks are off or have failed still takes part in their one collective.
     """
 
-    def __init__(self, task: ParticipantTask, ranks: Ranks) -> None:
+    def __init__(self, task: ParticipantTask, ranks: Ranks, models: Sequence[Any]) -> None:
         self._task = task
         self._ranks = ranks
         self._is_on = os.environ.get(SCRIPT_CHECKS_ENV) != "0"
@@ -52,14 +55,14 @@ class ScriptChecks:
             with self._log_errors():
                 from fedtrain.participant.script_checks import observer
 
-                self._observer = observer.Observer()
+                self._observer = observer.Observer(models)
 
     def stop(self) -> None:
         if self._observer is not None:
             self._observer.stop()
 
-    def check_round(self, weights: Weights, *, is_resumed: bool) -> None:
-        """Check a round that the script has submitted; collective."""
+    def check_round(self, weights: Weights, *, is_resumed: bool, has_state: bool) -> None:
+        """Check a round that the script has submitted, perhaps with `rnd.state`; collective."""
         self.stop()
         if self._task.budget is not None:
             with self._log_errors():
@@ -71,8 +74,21 @@ class ScriptChecks:
                 sample = agreement.sample_weights(weights)
         samples = self._ranks.gather(sample)
         with self._log_errors():
-            found = [RANKS_DIFFER] if agreement.has_other_weights(samples) else []
+            found = list(self._check_steps(has_state))
+            if agreement.has_other_weights(samples):
+                found.append(RANKS_DIFFER)
             self._conclude(found, is_whole_round=not is_resumed)
+
+    def _check_steps(self, has_state: bool) -> Iterator[str]:
+        """The reasons that a single round shows. A script that saves files or `rnd.state` may keep
+        its other modules there."""
+        if self._observer is None:
+            return
+        if self._observer.has_seeded_noise:
+            yield NOISE_SEEDED
+        saves = has_state or round_state.has_cache_folder(self._task)
+        if not saves and self._observer.has_second_module():
+            yield OUTSIDE_MODEL
 
     def check_evaluation(self, metrics: Mapping[str, float]) -> None:
         """Check an evaluation that has returned `metrics` on this rank; collective."""

@@ -2,7 +2,8 @@
 
 import hashlib
 import math
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from fedtrain.contract import FEWER_STEPS, SAME_BATCHES, SCHEDULE_RESTARTS
@@ -18,6 +19,8 @@ _FEWEST_ORDERS = 10**6
 """With fewer possible orders, two rounds could begin alike by chance."""
 
 _COLLAPSE = 4
+
+Shape = tuple[int, ...]
 
 
 @dataclass(slots=True)
@@ -39,8 +42,11 @@ class Rates:
     last: float
     is_rising: bool = False
     has_fallen: bool = False
+    second: float | None = None
 
     def add(self, rate: float) -> None:
+        if self.second is None and rate != self.first:
+            self.second = rate
         self.is_rising = rate > self.last
         self.has_fallen |= rate < self.last
         self.last = rate
@@ -104,8 +110,38 @@ def compare_rounds(history: History, trace: Trace) -> Iterator[str]:
     few = history.first_steps / _COLLAPSE
     if 0 < trace.steps <= few and (trace.steps == 1 or previous.steps <= few):
         yield FEWER_STEPS
-    if trace.schedule and trace.schedule == previous.schedule:
+    is_repeated = trace.schedule and trace.schedule == previous.schedule
+    if is_repeated or _has_lost_rate(previous, trace):
         yield SCHEDULE_RESTARTS
+
+
+def _has_lost_rate(previous: Trace, trace: Trace) -> bool:
+    """Whether a round began at the old rate again, although the one before had left a new one."""
+    if not previous.rates or not trace.rates:
+        return False
+    old = previous.rates[0]
+    if previous.left_rate == old or trace.rates[0] != old:
+        return False
+    if len(previous.rates) == 1:  # no step has had the new rate
+        return True
+    # A deliberate decay takes the same course in each round of the same length. A schedule that
+    # counts the epochs of all rounds jumps ahead instead, once it sets its next rate.
+    return trace.steps == previous.steps and trace.rates != previous.rates
+
+
+def has_second_module(
+    stepped: Sequence[Shape], others: Sequence[Shape], outside: Iterable[Sequence[Shape]]
+) -> bool:
+    """Whether the script trains parameters beside the model's that are no copies of them.
+
+    Args:
+        stepped: The shapes of the model's trainable parameters that an optimizer has stepped.
+        others: Those of the rest, for which an optimizer may keep copies in float32.
+        outside: For each optimizer, the shapes of its parameters that are not in the model.
+    """
+    whole, unstepped = Counter([*stepped, *others]), Counter(others)
+    groups = map(Counter, outside)
+    return bool(stepped) and any(group != whole and not group <= unstepped for group in groups)
 
 
 def has_other_split(earlier: Splits, splits: Splits) -> bool:

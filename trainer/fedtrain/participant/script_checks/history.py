@@ -27,6 +27,10 @@ class Trace:
     """How many records the round drew in that order."""
     schedule: str | None = None
     """A fingerprint of the schedule, if it advanced only once or ended in its warm-up."""
+    rates: list[float] = field(default_factory=list)
+    """The first two different learning rates of its steps, or the only one."""
+    left_rate: float | None = None
+    """The rate with which it left its optimizer."""
 
 
 @dataclass(slots=True, kw_only=True)

@@ -1,4 +1,4 @@
-"""Notes a script's optimizer steps, learning rates, shuffles and splits, without changing any.
+"""Notes a script's optimizers, learning rates, shuffles and splits, without changing any.
 
 The hooks stay for the life of the process, because `torch.compile` would recompile a step whenever
 they change. They read only Python numbers, so a step never waits for the GPU.
@@ -8,17 +8,20 @@ import functools
 import gc
 import weakref
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any
 
 import torch
+from torch.nn.parameter import is_lazy
 from torch.optim.lr_scheduler import LambdaLR
 from torch.optim.optimizer import register_optimizer_step_post_hook
 from torch.utils.data import DistributedSampler, RandomSampler, Subset, WeightedRandomSampler
 
 from fedtrain import compat
+from fedtrain.participant import opacus_noise
 from fedtrain.participant.script_checks import habits
-from fedtrain.participant.script_checks.habits import HEAD, Advance, Pass, Rates, fingerprint
+from fedtrain.participant.script_checks.habits import HEAD, Advance, Pass, Rates, Shape, fingerprint
 from fedtrain.participant.script_checks.history import Splits, Trace
 
 _MOST_PASSES = 1000
@@ -30,8 +33,14 @@ _active: "Observer | None" = None
 class Observer:
     """What this process does in one task, from the observer's creation until `stop`."""
 
-    def __init__(self) -> None:
+    def __init__(self, models: Sequence[Any] = ()) -> None:
         global _active
+        self.has_seeded_noise = False
+        self._trainable = {id(p): p for m in models for p in m.parameters() if p.requires_grad}
+        self._known = {id(one) for model in models for one in model.parameters()}
+        self._stepped: set[int] = set()
+        self._outside: set[tuple[Shape, ...]] = set()
+        self._optimizers: weakref.WeakSet[Any] = weakref.WeakSet()
         self.error: Exception | None = None
         """What has ended the observation early."""
         self.splits: Splits = dict(_find_earlier_splits())
@@ -54,14 +63,44 @@ class Observer:
     def summarize(self) -> Trace:
         passes = self._passes if len(self._passes) < _MOST_PASSES else []
         order, drawn = habits.summarize_order(passes, self._steps)
-        schedule = None
-        if self._rates is not None:
-            following = float(self._group["lr"])
-            schedule = habits.summarize_schedule(self._rates, following, self._advance)
-        return Trace(steps=self._steps, order=order, drawn=drawn, schedule=schedule)
+        trace = Trace(steps=self._steps, order=order, drawn=drawn)
+        if (rates := self._rates) is None:
+            return trace
+        following = float(self._group["lr"])
+        second = rates.second
+        if second is None and self._advance is not None:  # its first decay may just end the round
+            second = following
+        return replace(
+            trace,
+            schedule=habits.summarize_schedule(rates, following, self._advance),
+            rates=[rate for rate in (rates.first, second) if rate is not None],
+            left_rate=following,
+        )
+
+    def has_second_module(self) -> bool:
+        shapes = {key: tuple(one.shape) for key, one in self._trainable.items() if not is_lazy(one)}
+        stepped = [shape for key, shape in shapes.items() if key in self._stepped]
+        others = [shape for key, shape in shapes.items() if key not in self._stepped]
+        return habits.has_second_module(stepped, others, self._outside)
+
+    def _note_parameters(self, optimizer: Any) -> None:
+        self._optimizers.add(optimizer)
+        outside = []
+        for group in optimizer.param_groups:
+            for one in group["params"]:
+                if id(one) in self._known:
+                    self._stepped.add(id(one))
+                # Scripts also optimize plain tensors, such as adversarial inputs.
+                elif isinstance(one, torch.nn.Parameter) and one.grad is not None:
+                    outside.append(tuple(one.shape))
+        if outside:
+            self._outside.add(tuple(outside))
 
     def note_step(self, optimizer: Any, *_: Any) -> None:
         self._steps += 1
+        self.has_seeded_noise |= opacus_noise.is_seeded()
+        if optimizer not in self._optimizers:
+            self._note_parameters(optimizer)
         if self._drawing is not None:
             self._drawing.steps += 1
             self._drawing = None
