@@ -4,10 +4,11 @@ import json
 
 import pytest
 
-from fedoperator.api import API_VERSION, accelerator_warning, rank_warnings
+from fedoperator.api import API_VERSION
 from fedoperator.api.trainer import Trainer, count_gpus, processes_per_node
 from fedoperator.cli import main
 from fedoperator.protocol.offers import Offer
+from fedoperator.rounds.status.warnings import accelerators, ranks
 from fedtrain import contract
 from fedtrain.contract import Role
 from tests.support.api.mistakes.recipes import with_recipe
@@ -127,7 +128,7 @@ def test_an_older_consent_still_covers_an_older_coordinators_offer(
     ],
 )
 def test_a_guessed_number_of_ranks_is_warned_about_once(fields, named):
-    found = rank_warnings.list_warnings(a_training(3, trainer=GUESSED | fields).spec)
+    found = ranks.find_warnings(a_training(3, trainer=GUESSED | fields).spec)
     assert [named in text for text in found] == ([] if named is None else [True])
 
 
@@ -162,9 +163,9 @@ def a_recipe_on(resource: str) -> dict:
 )
 def test_only_a_recipe_is_warned_of_an_accelerator_without_cuda(resource, warns):
     given = a_recipe_on(resource)
-    assert bool(accelerator_warning.find_warning(a_training(**given).spec)) == warns
+    assert any(accelerators.find_warnings(a_training(**given).spec)) == warns
     script = a_training(trainer=given["trainer"] | {"command": ["a"]})
-    assert accelerator_warning.find_warning(script.spec) is None
+    assert not any(accelerators.find_warnings(script.spec))
 
 
 @pytest.mark.parametrize("command", ["validate", "plan"])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fedoperator.api import score_warnings
+from fedoperator.rounds.status.warnings import scores
 from tests.support.rounds.simulator import a_cluster
 
 BEST = {"result": "Best", "keep": {"metric": "accuracy"}}
@@ -11,7 +11,7 @@ TARGET = {"stop": {"metric": "accuracy", "target": 0.9}}
 
 
 def list_warnings(participants, **fields):
-    return list(score_warnings.find_warnings(a_cluster(participants, **fields).training.spec))
+    return list(scores.find_warnings(a_cluster(participants, **fields).training.spec))
 
 
 @pytest.mark.parametrize(

@@ -3,10 +3,14 @@
 import pytest
 
 from fedoperator.api.training import TrainingSpec
-from fedoperator.client.manifest import list_spec_warnings
+from fedoperator.rounds.status.warnings import of_spec
 from tests.support.rounds.simulator import a_cluster, a_training
 
 RECIPE = {"name": "SFT", "data": {"files": ["*.jsonl"], "holdOut": 0.1}, "epochs": 0.2}
+
+
+def list_spec_warnings(spec):
+    return [warning.message for warning in of_spec.list_warnings(spec)]
 
 
 def find(word, **spec):

@@ -9,6 +9,7 @@ import yaml
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli import main
 from fedoperator.client import manifest
+from fedoperator.rounds.status.warnings import of_spec
 from tests.support.init_command import _in_empty_folder, init, read_spec
 
 __all__ = ["_in_empty_folder", "init"]  # fixtures
@@ -27,7 +28,7 @@ def test_unequal_participants_get_the_measured_settings(init):
     assert (spec.rounds, spec.recipe.epochs, spec.weight.by) == (10, 0.2, "Uniform")
     assert spec.fine_tune.parameters == {"epochs": 2, "schedule": "Linear"}
     assert spec.recipe.learning_rate == 0.002
-    assert manifest.list_spec_warnings(spec) == []
+    assert of_spec.list_warnings(spec) == []
     assert "--adapted small" in printed
 
 
@@ -100,8 +101,9 @@ def test_unequal_participants_whose_answers_are_labels_get_one_model(init, flags
     assert (spec.rounds, spec.recipe.epochs, spec.weight.by) == (20, 0.2, "Uniform")
     assert (spec.recipe.learning_rate, spec.recipe.schedule) == (0.004, "Linear")
     assert spec.fine_tune is None
-    assert manifest.list_spec_warnings(spec) == []
+    assert of_spec.list_warnings(spec) == []
     assert "--adapted" not in printed
+    assert "smallest participant's score" in " ".join(printed.split())
     assert "warning" not in printed
 
 

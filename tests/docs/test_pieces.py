@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 import yaml
 
-from fedoperator.api import override_warnings, share_warning
 from fedoperator.api.training import TrainingSpec
 from fedoperator.api.validation import validate
 from fedoperator.client import cluster_fields
+from fedoperator.rounds.status.warnings import overrides, shares
 from tests.support.docs import DOCS, ROOT, blocks
 
 WHOLE: dict[str, Any] = {
@@ -67,8 +67,8 @@ def test_a_piece_is_valid(text: str) -> None:
 
 def check_harmless(document: dict[str, Any]) -> None:
     spec = TrainingSpec.model_validate(document["spec"])
-    assert override_warnings.list_warnings(spec) == []
-    assert share_warning.find_warning(spec) is None
+    assert overrides.find_warnings(spec) == []
+    assert not any(shares.find_warnings(spec))
 
 
 def test_no_example_drops_a_common_setting_or_endangers_a_share() -> None:

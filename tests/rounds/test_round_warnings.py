@@ -10,7 +10,7 @@ from fedoperator.api.task_status import TaskStatus
 from fedoperator.cli.commands import describe
 from fedoperator.local import console
 from fedoperator.rounds.attempts.result_parsing import trim_result
-from fedoperator.rounds.status import round_warnings
+from fedoperator.rounds.status.warnings import of_round
 from fedtrain.contract import Role
 from fedtrain.sealing import fixed_point
 from tests.support.rounds.simulator import a_cluster, sealed
@@ -25,24 +25,30 @@ def published(*digests: str, norm: float = 1.0) -> RoundStatus:
     )
 
 
+def detect(status):
+    cluster = a_cluster().in_round(1)
+    rnd = cluster.round(1).replace(status=status)
+    return [(one.reason, one.message) for one in of_round.list_warnings(cluster.training.spec, rnd)]
+
+
 def test_a_round_of_different_updates_is_not_remarked_upon():
-    assert list(round_warnings.detect(published("a", "b", "c"))) == []
+    assert list(detect(published("a", "b", "c"))) == []
 
 
 def test_updates_that_change_nothing_are_named_with_the_usual_cause():
-    ((reason, sentence),) = round_warnings.detect(published("a", "a", norm=0.0))
+    ((reason, sentence),) = detect(published("a", "a", norm=0.0))
     assert reason == "NothingTrained"
     assert "rounds(...)" in sentence
 
 
 def test_participants_who_share_a_file_are_named():
-    ((reason, sentence),) = round_warnings.detect(published("a", "b", "a"))
+    ((reason, sentence),) = detect(published("a", "b", "a"))
     assert reason == "SameUpdates"
-    assert sentence.startswith("p0 and p2 submitted the same update")
+    assert sentence.startswith("round 1: p0 and p2 submitted the same update")
 
 
 def test_a_thousand_equal_problems_give_one_short_message():
-    ((_, sentence),) = round_warnings.detect(published(*["a"] * 1000))
+    ((_, sentence),) = detect(published(*["a"] * 1000))
     assert "p4 and 995 more" in sentence
 
 

@@ -9,20 +9,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from fedoperator.api import (
-    API_VERSION,
-    accelerator_warning,
-    consent,
-    fine_tuning_warnings,
-    override_warnings,
-    rank_warnings,
-    round,
-    score_warnings,
-    share_warning,
-    site,
-    strategy_warning,
-    template_warning,
-)
+from fedoperator.api import API_VERSION, consent, round, site
 from fedoperator.api.training import KIND, TrainingSpec
 from fedoperator.api.validation import resources, validate
 from fedoperator.client import cluster_fields
@@ -30,8 +17,7 @@ from fedoperator.common import yaml_text
 from fedoperator.common.errors import UnreadableError as UnreadableError
 from fedoperator.common.errors import UsageError
 from fedoperator.common.files import write_atomic
-from fedoperator.common.formatting import join_first
-from fedoperator.verdicts import direction
+from fedoperator.rounds.status.warnings import of_spec
 from fedtrain.common import locks
 
 SIZE_LIMIT = 4 * 2**20
@@ -235,47 +221,18 @@ def format_problems(
 
 def find_warnings(document: dict[str, Any], found: Sequence[dict[str, Any]]) -> Iterator[str]:
     """Warn about what a valid training lacks for a cluster and for `fedtrain run --listen`, and
-    about unused accelerators, guessed numbers of ranks and doubtful settings for metrics."""
+    give the warnings about its spec."""
     yield from cluster_fields.describe_missing(document)
     if not is_site(document):
         spec = TrainingSpec.model_validate(cluster_fields.fill_in(document, sized=False)["spec"])
         yield from map(str, _check_resources(spec))
-        yield from rank_warnings.list_warnings(spec)
-        yield from list_spec_warnings(spec)
-        yield from _warn_of_reshuffling(spec)
+        yield from (warning.message for warning in of_spec.list_warnings(spec))
     site_names = [name_of(one) for one in found if is_site(one)]
     participants = () if is_site(document) else document["spec"]["participants"]
     for name in dict.fromkeys(participant.get("site") for participant in participants):
         if name is not None and name not in site_names:
             remedy = "`fedtrain run --listen` needs it, but a cluster may already have it"
             yield f"the file has no FederatedSite {name}; {remedy}"
-
-
-def list_spec_warnings(spec: TrainingSpec) -> list[str]:
-    """The warnings that `validate`, `plan` and `apply` print."""
-    warnings = [
-        template_warning.find_warning(spec),
-        strategy_warning.find_warning(spec),
-        accelerator_warning.find_warning(spec),
-        share_warning.find_warning(spec),
-        *override_warnings.list_warnings(spec),
-        *direction.list_warnings(spec),
-        *score_warnings.find_warnings(spec),
-        fine_tuning_warnings.warn_of_lost_models(spec),
-        fine_tuning_warnings.warn_of_many_epochs(spec),
-    ]
-    return [warning for warning in warnings if warning]
-
-
-def _warn_of_reshuffling(spec: TrainingSpec) -> Iterator[str]:
-    if spec.recipe is None or spec.recipe.duration is None:
-        return
-    names = [one.name for one in spec.participants if one.site is None and one.scratch is None]
-    if names:
-        yield (
-            f"{join_first(names, 3)}: with recipe.duration and no scratch claim, each round on a "
-            "cluster reshuffles the records, so it repeats some and misses others; set scratch"
-        )
 
 
 def name_of(document: dict[str, Any]) -> object:

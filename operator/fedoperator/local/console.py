@@ -33,6 +33,8 @@ from fedoperator.rounds.plan import Event
 from fedoperator.rounds.scores import evaluation, scoring
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.rounds.status import blockers
+from fedoperator.rounds.status.warnings import of_training
+from fedoperator.rounds.status.warnings.lasting import Given, LastingWarning
 from fedoperator.runtime import local_figures
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.verdicts import (
@@ -78,6 +80,7 @@ class Console:
         self._describe_wait: Callable[[], str] = str
         """What the command itself waits for, which is shown instead of the training's work."""
         self._has_explained = False
+        self._given = Given()
         self._consents: Mapping[str, ConsentState] | None = None
         self._printed_problems = deque[tuple[str, str]](maxlen=1000)
         """Reasons and causes of the problems that `Console` has already printed."""
@@ -86,7 +89,14 @@ class Console:
         if not self._quiet:
             self._print(escape.line(line))
 
+    def print_warnings(self, training: Training, records: Sequence[FederatedRound]) -> None:
+        """Print those of the lasting warnings that are new."""
+        for warning in of_training.list_warnings(training, records):
+            self.print_event(warning)
+
     def print_event(self, event: Event) -> None:
+        if isinstance(event, LastingWarning) and not self._given.add_new([event]):
+            return
         if event.warning:
             self._print_warning(f"{event.reason}: {self._shorten_repeats(event.message)}")
             self._printed_problems.append((event.reason, event.cause or event.message))

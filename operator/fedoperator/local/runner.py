@@ -280,6 +280,9 @@ class Runner:
             self._console.info("this training has already finished; use another --out to rerun it")
         elif status.round:
             self._console.info(f"resuming at round {status.round}")
+        if status.round:
+            earlier = map(self._get_round, range(status.round + 1))
+            self._console.print_warnings(self._training, list(filter(None, earlier)))
         while not signals.received:
             changed = self._executor.poll()
             for warning in self._data_warnings.read_new(self._training):

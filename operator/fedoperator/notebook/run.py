@@ -21,6 +21,8 @@ from fedoperator.notebook.model import StateDict
 from fedoperator.notebook.rounds import Round
 from fedoperator.report.text import activity, baselines_table, result_text
 from fedoperator.rounds.scores.totals import Totals
+from fedoperator.rounds.status.warnings import of_training
+from fedoperator.rounds.status.warnings.lasting import Given
 from fedoperator.verdicts import by_label, gain, gain_text, guarantee, memorization, model_choice
 from fedoperator.verdicts.caveats import list_caveats
 from fedoperator.verdicts.result import Result, find_result
@@ -40,14 +42,16 @@ class Failed(RuntimeError):
 class Run(abc.ABC):
     """A running or finished training.
 
-    Iterating yields every round from the first, waiting for those that have not finished. It warns
-    while the training is blocked, and raises `Failed` if the training does not succeed.
+    Iterating yields every round from the first, waiting for those that have not finished. It gives
+    each of the training's warnings once, warns while the training is blocked, and raises `Failed`
+    if the training does not succeed.
     """
 
     def __init__(self, found: Source) -> None:
         self._source = found
         self._completed: dict[tuple[str, int], FederatedRound] = {}
         """Cache of finished rounds, which never change, by training uid and round number."""
+        self._given = Given()
         self._name = found.get_training().name
 
     def __iter__(self) -> Iterator[Round]:
@@ -56,7 +60,10 @@ class Run(abc.ABC):
             # Check for the end first, or a round that finishes after the read could be missed.
             over = self._is_finished()
             training = self._get_training()
-            for record in self._completed_rounds(number, training):
+            records = list(self._completed_rounds(number, training))
+            for warning in self._given.add_new(of_training.list_warnings(training, records)):
+                warnings.warn(f"{warning.reason}: {warning.message}", stacklevel=2)
+            for record in records:
                 yield self._round(record)
                 number = record.spec.round + 1
             last_warning = _warn_if_stalled(training.status, last_warning)
@@ -175,7 +182,12 @@ class Run(abc.ABC):
         now = self._render_activity(training)
         notes = [*_describe_result(training, read_result_round(self._source, training)), *caveats]
         scores = self._render_fine_tuned(training) + self._render_verdicts(training)
-        return rounds + now + html.paragraphs(notes) + scores
+        return rounds + now + html.paragraphs([*notes, *self._list_warnings(training)]) + scores
+
+    def _list_warnings(self, training: Training) -> list[str]:
+        found = of_training.list_warnings(training, self._completed_rounds(1, training))
+        shown = training.status.message
+        return [f"Warning: {one.message}" for one in found if one.message not in shown]
 
     def _render_fine_tuned(self, training: Training) -> str:
         if not training.status.personalized:

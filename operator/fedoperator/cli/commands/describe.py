@@ -12,9 +12,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from fedoperator.api import accelerator_warning, status_text
+from fedoperator.api import status_text
 from fedoperator.api.round import FederatedRound
-from fedoperator.api.status import TrainingStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.cli import hints, metric_columns, parsing, private_scores, site_flags, table
@@ -33,11 +32,12 @@ from fedoperator.local import console
 from fedoperator.report.answers import next_steps
 from fedoperator.report.text import activity, result_text, waiting_text
 from fedoperator.report.text.sites_table import SiteView
-from fedoperator.rounds.participants import quarantine, weight_warning
+from fedoperator.rounds.participants import quarantine
 from fedoperator.rounds.privacy import abandonment, privacy_budget
-from fedoperator.rounds.scores import evaluation_only, script_warnings
+from fedoperator.rounds.scores import evaluation_only
 from fedoperator.rounds.scores.totals import Totals
-from fedoperator.rounds.status import outlook, round_warnings
+from fedoperator.rounds.status import outlook
+from fedoperator.rounds.status.warnings import of_training
 from fedoperator.runtime.run_directory import NAMESPACE, RunDir
 from fedoperator.runtime.suspend_files import is_set_in_manifest
 from fedoperator.verdicts import (
@@ -59,7 +59,6 @@ _MAX_BUDGETS = 10
 """Maximum number of participants whose privacy budget `describe` shows."""
 _MAX_EVENTS = 10
 _MAX_ABANDONED = 3
-_MAX_NOT_FINITE = 3
 _MAX_SITES = 20
 _MAX_LABELS = 20
 _EVENT_FIELDS = ("lastTimestamp", "type", "reason", "message")
@@ -130,13 +129,16 @@ def run(options: argparse.Namespace) -> int:
     print_section(("round", "missing", "reason", "message"), lost)
     if not training.status.terminal:
         print_section(("round", "waiting", "reason", "message"), list(list_waiting(records)))
+    warned = {warning.reason for warning in of_training.list_warnings(training, records)}
     conditions = [
         (c.type, c.status, c.reason, c.message)
         for c in training.status.conditions
         if c.type not in ("Stalled", "Reconciling")  # these repeat another one, for Flux
+        and not (c.type.endswith("Warning") and c.reason in warned)
     ]
     print_section(("condition", "status", "reason", "message"), conditions)
-    recent = [[event.get(name) for name in _EVENT_FIELDS] for event in events[-_MAX_EVENTS:]]
+    others = [event for event in events if event.get("reason") not in warned]
+    recent = [[event.get(name) for name in _EVENT_FIELDS] for event in others[-_MAX_EVENTS:]]
     print_section(("time", "type", "event", "message"), recent)
     return 0
 
@@ -240,8 +242,7 @@ def summarize(
         *(_describe_budget(training, records) if records else ()),
         *_describe_sealing(training),
         ("Idle time", waiting_text.describe(training.spec, records)),
-        ("Warning", accelerator_warning.find_warning(training.spec) or ""),
-        *_describe_problems(training.status, records),
+        *_describe_problems(training, records),
         ("Failure log", hints.format_failure_logs(training, records, name, flags)),
     ]
     for step in next_steps.decide(training, records, sites, is_active=not interrupted):
@@ -344,24 +345,16 @@ def _describe_sealing(training: Training) -> Iterator[tuple[str, str]]:
 
 
 def _describe_problems(
-    status: TrainingStatus, records: Sequence[FederatedRound]
+    training: Training, records: Sequence[FederatedRound]
 ) -> Iterator[tuple[str, str]]:
-    if (published := round_warnings.find_newest(records)) is not None:
+    status = training.status
+    if published := next((r for r in reversed(records) if r.status.phase == "Published"), None):
         number, stats = published.spec.round, published.status.measured
         if stats is not None and stats.mean_norm is not None and stats.norm_bound:
             share = f"{100 * stats.mean_norm / stats.norm_bound:.3g}% of the bound"
             yield "Mean update", f"norm {stats.mean_norm:.3g} in round {number}, {share}"
-        for _, message in round_warnings.detect(published.status):
-            yield "Warning", f"round {number}: {message}"
-    for message in script_warnings.detect_latest(records).values():
-        yield "Warning", message
-    if unequal := weight_warning.get_message(status):
-        yield "Warning", unequal
-    spoiled = [round_warnings.describe_not_finite(r.spec.round, r.status) for r in records]
-    for warning in list(filter(None, spoiled))[-_MAX_NOT_FINITE:]:
-        yield "Warning", warning
-    if status.unconfirmed_target:
-        yield "Warning", status.unconfirmed_target
+    for warning in of_training.list_warnings(training, records):
+        yield "Warning", warning.message
     causes = [(r.spec.round, r.status.abandoned) for r in records if r.status.abandoned]
     for number, cause in causes[-_MAX_ABANDONED:]:
         yield "Abandoned", f"round {number}: {cause.reason}: {cause.message}"

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from datetime import UTC
 
-from fedoperator.api import accelerator_warning, status_text
+from fedoperator.api import status_text
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import format_duration, pluralize
 from fedoperator.report.answers.next_steps import Step
@@ -12,10 +12,9 @@ from fedoperator.report.html import markup, widgets
 from fedoperator.report.html.markup import Cell, Raw, element
 from fedoperator.report.html.widgets import Tone
 from fedoperator.report.text import activity, result_text
-from fedoperator.rounds.participants import weight_warning
 from fedoperator.rounds.privacy import readiness
-from fedoperator.rounds.scores import script_warnings
-from fedoperator.rounds.status import conditions, round_warnings
+from fedoperator.rounds.status import conditions
+from fedoperator.rounds.status.warnings import of_training
 from fedoperator.verdicts.caveats import list_caveats
 from fedoperator.verdicts.result import Result, has_result
 
@@ -201,16 +200,7 @@ def _list_warnings(figures: ReportData) -> Iterator[str]:
     for record in figures.trained:
         if (cause := record.status.abandoned) is not None:
             yield f"round {record.spec.round} was abandoned: {cause.reason}: {cause.message}"
-        if warning := round_warnings.describe_not_finite(record.spec.round, record.status):
-            yield warning
-    if unused := accelerator_warning.find_warning(figures.training.spec):
-        yield unused
-    status = figures.training.status
-    if status.unconfirmed_target and status.phase != "Succeeded":  # then the message has it
-        yield status.unconfirmed_target
-    if unequal := weight_warning.get_message(status):
-        yield unequal
-    yield from script_warnings.detect_latest(figures.trained).values()
-    if (published := round_warnings.find_newest(figures.trained)) is not None:
-        for _, message in round_warnings.detect(published.status):
-            yield f"round {published.spec.round}: {message}"
+    shown = _choose_message(figures.training)
+    for warning in of_training.list_warnings(figures.training, figures.records):
+        if warning.message not in shown:
+            yield warning.message

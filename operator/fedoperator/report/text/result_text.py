@@ -28,8 +28,6 @@ def describe(
     parts += list_further_caveats(training, found) if beside_message else list_caveats(found)
     if (better := better_round.find_notable(training)) is not None:
         parts.append(better_round.describe(better))
-    if status.terminal and (warning := result.describe_unranked(training)):
-        parts.append(warning)
     return "; ".join(parts)
 
 

@@ -3,14 +3,11 @@
 The warning is kept as a condition, so it is given once, whoever misses or joins later rounds.
 """
 
-from collections.abc import Iterator
-
 from fedoperator.api.base import Condition
 from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.plan import Event
 from fedtrain import contract
 
 CONDITION = "WeightWarning"
@@ -22,11 +19,6 @@ MAX_RATIO = 3
 
 def get_condition(status: TrainingStatus) -> Condition | None:
     return next((one for one in status.conditions if one.type == CONDITION), None)
-
-
-def get_message(status: TrainingStatus) -> str:
-    condition = get_condition(status)
-    return condition.message if condition else ""
 
 
 def add_condition(context: Context, status: TrainingStatus, rounds: Rounds) -> TrainingStatus:
@@ -45,12 +37,6 @@ def add_condition(context: Context, status: TrainingStatus, rounds: Rounds) -> T
             )
             return status.replace(conditions=[*status.conditions, warning])
     return status
-
-
-def list_events(before: TrainingStatus, after: TrainingStatus) -> Iterator[Event]:
-    warning = get_condition(after)
-    if warning is not None and get_condition(before) is None:
-        yield Event(reason=REASON, message=warning.message, warning=True)
 
 
 def _counts_size_twice(spec: TrainingSpec) -> bool:

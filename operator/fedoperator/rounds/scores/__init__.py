@@ -11,5 +11,4 @@
 - `baselines`: how the global model compares with the initial one, and with training alone.
 - `baseline_alone`: when participants train alone for that comparison.
 - `personalization`: when each participant fine-tunes the last model for itself.
-- `script_warnings`: the habits of a script that its trainings and evaluations have reported.
 """

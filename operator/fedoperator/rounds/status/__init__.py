@@ -7,7 +7,7 @@
 - `conditions`: the conditions that `kubectl wait`, Helm and Flux read.
 - `output_status`: the status while spec.output is checked or written.
 - `events`: the Kubernetes events for each change.
-- `round_warnings`: signs that something is wrong in a published round.
+- `warnings`: what is lastingly wrong with a spec or a training, for every view.
 - `activity`: how far the running tasks are, which `activity_text` puts into words.
 - `expected_end`: when the round and the training will probably end.
 - `time_accounting`: how long each phase took, and how much GPU time it used.

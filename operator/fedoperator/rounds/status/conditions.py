@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from fedoperator.api import accelerator_warning, reasons
+from fedoperator.api import reasons
 from fedoperator.api.base import Condition
 from fedoperator.api.reasons import Trait
 from fedoperator.api.status import Phase, TrainingStatus
@@ -13,6 +13,7 @@ from fedoperator.rounds.observed import Problem
 from fedoperator.rounds.output import output_check
 from fedoperator.rounds.participants import weight_warning
 from fedoperator.rounds.status.training_phase import SUSPENDED
+from fedoperator.rounds.status.warnings import accelerators
 
 
 def set_phase(
@@ -29,16 +30,16 @@ def set_phase(
 
 
 def _warn_of_accelerators(context: Context, status: TrainingStatus) -> TrainingStatus:
-    message = accelerator_warning.find_warning(context.spec)
+    message = next(accelerators.find_warnings(context.spec), None)
     if message is None:
         return status
     since = {c.type: c.last_transition_time for c in context.training.status.conditions}
     warning = Condition(
-        type=accelerator_warning.CONDITION,
+        type=accelerators.CONDITION,
         status="True",
-        reason=accelerator_warning.REASON,
+        reason=accelerators.REASON,
         message=message,
-        last_transition_time=since.get(accelerator_warning.CONDITION, context.now),
+        last_transition_time=since.get(accelerators.CONDITION, context.now),
         observed_generation=context.training.generation,
     )
     return status.replace(conditions=[*status.conditions, warning])
@@ -58,7 +59,7 @@ def set_halted(
         if problem.reason != "InvalidSpec":  # `decide` must still see a valid spec as new
             new = new.replace(observed_generation=old.observed_generation)
     named = [c.replace(reason=problem.reason) if c.type == "Blocked" else c for c in new.conditions]
-    kept = (accelerator_warning.CONDITION, weight_warning.CONDITION, output_check.CONDITION)
+    kept = (accelerators.CONDITION, weight_warning.CONDITION, output_check.CONDITION)
     warnings = [c for c in old.conditions if c.type in kept]
     return new.replace(conditions=named + warnings, activity=None)
 

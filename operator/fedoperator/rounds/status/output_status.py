@@ -1,6 +1,5 @@
 """A training's status while spec.output is checked before round 1, and written at the end."""
 
-from collections.abc import Iterator
 from dataclasses import replace
 
 from fedoperator.api.base import Condition
@@ -11,7 +10,6 @@ from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import QUEUED, Problem
 from fedoperator.rounds.output import output_check
 from fedoperator.rounds.output.output_check import CONDITION, REMOVED
-from fedoperator.rounds.plan import Event
 from fedoperator.rounds.status import blockers, conditions, training_phase
 from fedtrain.contract import OUTPUT_CHECKED
 
@@ -93,9 +91,3 @@ def _find_warning(context: Context, rounds: Rounds) -> Condition | None:
 
 def _get_warning(status: TrainingStatus) -> Condition | None:
     return next((one for one in status.conditions if one.type == CONDITION), None)
-
-
-def list_events(before: TrainingStatus, after: TrainingStatus) -> Iterator[Event]:
-    old, new = _get_warning(before), _get_warning(after)
-    if new is not None and (old is None or old.reason != new.reason):
-        yield Event(reason=new.reason, message=new.message, warning=True)

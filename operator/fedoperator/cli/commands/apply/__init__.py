@@ -12,6 +12,7 @@ from fedoperator.cli import parsing
 from fedoperator.client import manifest
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
+from fedoperator.rounds.status.warnings import of_spec
 
 if TYPE_CHECKING:
     from fedoperator.client.kube import KubeClient
@@ -121,8 +122,8 @@ def run(options: argparse.Namespace) -> int:
         where = f"{options.file}: metadata.namespace is {namespace}, but -n is {options.namespace}"
         raise UsageError(f"{where}; remove one of them")
     spec = TrainingSpec.model_validate(given.training["spec"])
-    for warning in manifest.list_spec_warnings(spec):
-        print(escape.line(f"{options.file}: {warning}"), file=sys.stderr)
+    for warning in of_spec.list_warnings(spec):
+        print(escape.line(f"{options.file}: {warning.message}"), file=sys.stderr)
     server = KubeClient(options.namespace or namespace, options.kubeconfig, options.context)
     if options.claim or options.secret:
         from fedoperator.cli.commands.apply import inputs

@@ -8,7 +8,6 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
-from fedoperator.api import accelerator_warning, rank_warnings
 from fedoperator.api.pod_defaults import BUILT_IN
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.cli import parsing
@@ -35,6 +34,7 @@ from fedoperator.forecast import estimate, round_time, site_costs, transfers
 from fedoperator.forecast.estimate import Forecast
 from fedoperator.forecast.file_sizes import ModelSize
 from fedoperator.rounds.jobs import admission
+from fedoperator.rounds.status.warnings import accelerators, of_spec, ranks
 from fedoperator.runtime import roster_terms
 from fedtrain.contract import Role
 
@@ -51,6 +51,9 @@ no pod fails and that the training does not stop early."""
 
 EXIT_INSUFFICIENT = 3
 _NOTICEABLE_SECONDS = 10
+
+_AMONG_REMARKS = {ranks.REASON: "", accelerators.REASON: "warning: "}
+"""The warnings that programs expect in `remarks` rather than on stderr, with their prefixes."""
 
 
 def add_parser(commands: parsing.Commands) -> None:
@@ -242,9 +245,10 @@ def run(options: argparse.Namespace) -> int:
         *roster_terms.check_roster(spec, roster),
         *gpus.find_shortfalls(on_gpus),
     ]
-    remarks = [*cluster_fields.describe_missing(document), *rank_warnings.list_warnings(spec)]
-    if unused := accelerator_warning.find_warning(spec):
-        remarks.append(f"warning: {unused}")
+    warnings = of_spec.list_warnings(spec)
+    remarks = cluster_fields.describe_missing(document)
+    for reason, prefix in _AMONG_REMARKS.items():
+        remarks += [prefix + one.message for one in warnings if one.reason == reason]
     remarks += work.warn_of_ambiguity(spec, options, works)
     remarks += gpus.warn_of_float32(on_gpus)
     if site is not None:
@@ -266,9 +270,9 @@ def run(options: argparse.Namespace) -> int:
             pinned = admission.pin_defaults(training, defaults)
             missing += [problem.message for problem in admission.find_problems(pinned, defaults)]
         remarks += [*seen.remarks, *disks.list_unchecked(training, seen.layout)]
-    for warning in manifest.list_spec_warnings(spec):
-        if warning != unused:  # programs expect that one among the remarks
-            print(escape.line(f"{options.file}: {warning}"), file=sys.stderr)
+    for warning in warnings:
+        if warning.reason not in _AMONG_REMARKS:
+            print(escape.line(f"{options.file}: {warning.message}"), file=sys.stderr)
     if options.output == "json":
         sections = {
             "privacy": private,

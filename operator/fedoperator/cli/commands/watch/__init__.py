@@ -60,7 +60,9 @@ def run(options: argparse.Namespace) -> int:
                 source = replace(found, remedy=remedy)
                 return stream.run(source, output, format_end, wait=options.until_done)
             sites = SitePrinter(output, found, 1.0)
-            printer = ProgressPrinter(output, found.get_round, sites.update, format_end)
+            printer = ProgressPrinter(
+                output, found.get_round, sites.update, format_end, found.list_rounds
+            )
             while (code := printer.update(found.get_training(), is_active=found.is_active)) is None:
                 time.sleep(_POLL_INTERVAL)
             return code

@@ -22,7 +22,8 @@ FormatEnd = Callable[[Training, FederatedRound | None], str]
 
 class ProgressPrinter:
     """Prints a training's changes. `get_round` looks up a FederatedRound by its number,
-    `print_sites` returns the sites, and `format_end` the closing lines."""
+    `print_sites` returns the sites, `format_end` the closing lines, and `list_rounds` all rounds.
+    """
 
     def __init__(
         self,
@@ -30,7 +31,9 @@ class ProgressPrinter:
         get_round: Callable[[Training, int], FederatedRound | None],
         print_sites: Callable[[Training], Sequence[SiteView]] = lambda _: (),
         format_end: FormatEnd = lambda training, rnd: console.format_result(training, None, rnd),
+        list_rounds: Callable[[Training], Sequence[FederatedRound]] = lambda _: (),
     ) -> None:
+        self._list_rounds = list_rounds
         self._format_end = format_end
         self._print_sites = print_sites
         self._console = output
@@ -50,7 +53,10 @@ class ProgressPrinter:
             self._console.info(f"{training.name} was deleted and recreated")
             self._next_round = 1
         sites = self._print_sites(training)
-        self._print_rounds(training, get_round)
+        printed = self._print_rounds(training, get_round)
+        if self._last is None:  # rounds that get no line may have warnings too
+            printed = self._list_rounds(training) or printed
+        self._console.print_warnings(training, printed)
         if self._last is None or _change_key(self._last.status) != _change_key(status):
             self._print_phase(training, first=self._last is None)
         self._last = training
@@ -63,15 +69,18 @@ class ProgressPrinter:
 
     def _print_rounds(
         self, training: Training, get_round: Callable[[int], FederatedRound | None]
-    ) -> None:
-        """Print a line for each round that has ended since the last call."""
+    ) -> Sequence[FederatedRound]:
+        """Print a line for each round that has ended since the last call, and return those."""
+        printed = []
         while self._next_round <= training.status.round:
             record = get_round(self._next_round)
             if record is not None and not console.is_round_complete(record):
-                return
+                break
             if record is not None:  # the operator keeps only spec.history FederatedRounds
                 self._console.info(console.format_round(record, training.spec))
+                printed.append(record)
             self._next_round += 1
+        return printed
 
     def _print_phase(self, training: Training, *, first: bool) -> None:
         status = training.status

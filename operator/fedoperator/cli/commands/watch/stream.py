@@ -36,7 +36,7 @@ def run(
     """
     found.server.retry_timeout = 0.0  # `run` itself repeats failed requests
     sites = SitePrinter(output, found, _SITES_SECONDS / 2)
-    printer = ProgressPrinter(output, found.get_round, sites.update, format_end)
+    printer = ProgressPrinter(output, found.get_round, sites.update, format_end, found.list_rounds)
     seen, failures = False, 0
     while True:
         try:

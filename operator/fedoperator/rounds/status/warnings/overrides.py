@@ -1,5 +1,7 @@
 """Warns of common settings that a participant loses, because its own replace them whole."""
 
+import re
+
 from fedoperator.api import accelerators
 from fedoperator.api.participant import Participant
 from fedoperator.api.recipe import Recipe, RecipeOverride
@@ -8,9 +10,11 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import join_first
 from fedtrain.contract import list_column_roles
 
-REASON = "OverrideDrops"
+_FLAG = re.compile(r"--?[A-Za-z][^=\s]*(?==|$)")
+"""The name in `--mnist`, `--rate=0.1` or `-v`, but not a negative number or a text."""
 
 _REMEDIES = {
+    "trainer.args": "repeat the common flags there, or move them to trainer.command",
     "trainer.env": "repeat the common variables there",
     "trainer.resources": "repeat the common resources there, or set the GPU limit to 0 for the CPU",
     "trainer.volumes": "repeat the common volumes there",
@@ -18,7 +22,7 @@ _REMEDIES = {
 }
 
 
-def list_warnings(spec: TrainingSpec) -> list[str]:
+def find_warnings(spec: TrainingSpec) -> list[str]:
     """One warning for all participants that lose the same entries of a field."""
     names_by_loss: dict[tuple[str, tuple[str, ...]], list[str]] = {}
     for party in spec.parties:
@@ -41,6 +45,10 @@ def _find_losses(spec: TrainingSpec, party: Participant) -> dict[str, list[str]]
             others = _name_resources(common) - _name_resources(own) - set(devices)
             losses["trainer.resources"] = devices + sorted(others)
         # An empty list has no other purpose than to drop the common one.
+        if own.args:
+            kept = _list_flags([*(own.command or ()), *own.args])
+            flags = _list_flags(common.args or [])
+            losses["trainer.args"] = [flag for flag in flags if flag not in kept]
         if own.env:
             losses["trainer.env"] = _list_lost_variables(common, own, at_site=bool(party.site))
         if own.volumes:
@@ -66,6 +74,10 @@ def _name_resources(trainer: TrainerFields) -> set[str]:
     """A limit without a request is also the request, so either keeps a resource."""
     requests = trainer.resources.requests if trainer.resources else None
     return {*(requests or ()), *trainer.limits}
+
+
+def _list_flags(words: list[str]) -> list[str]:
+    return list(dict.fromkeys(flag[0] for flag in map(_FLAG.match, words) if flag))
 
 
 def _list_lost_variables(common: TrainerFields, own: TrainerFields, *, at_site: bool) -> list[str]:

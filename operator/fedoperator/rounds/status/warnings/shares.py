@@ -12,18 +12,16 @@ from fedoperator.api.trainer import merge_trainers
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import join_first
 
-REASON = "ShareMayChange"
 
-
-def find_warning(spec: TrainingSpec) -> str | None:
+def find_warnings(spec: TrainingSpec) -> Iterator[str]:
     default = Security().fs_group
     groups = [group for group in spec.security.supplemental_groups or () if group != default]
     if not groups or spec.security.ids.get("fsGroup") != default:
-        return None
+        return
     claims = list(dict.fromkeys(_list_written_claims(spec)))
     if not claims:
-        return None
-    return (
+        return
+    yield (
         f"the training writes to {join_first(claims, 3)}, so Kubernetes may give all files there "
         f"to group {default}, despite supplementalGroups; to leave a share's files alone, set "
         f"spec.security.fsGroup to its group, such as {groups[0]}, and give its top directory that "

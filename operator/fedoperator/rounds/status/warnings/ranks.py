@@ -10,7 +10,7 @@ from fedoperator.common.formatting import join_first, pluralize
 REASON = "RanksGuessed"
 
 
-def list_warnings(spec: TrainingSpec) -> list[str]:
+def find_warnings(spec: TrainingSpec) -> list[str]:
     """One message for each doubt, with the participants to which it applies."""
     names: dict[str, list[str]] = defaultdict(list)
     for party in spec.parties:

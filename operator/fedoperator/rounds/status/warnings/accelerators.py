@@ -1,5 +1,7 @@
 """Warns of a recipe that reserves accelerators on which it cannot compute."""
 
+from collections.abc import Iterator
+
 from fedoperator.api import accelerators
 from fedoperator.api.trainer import merge_trainers
 from fedoperator.api.training import TrainingSpec
@@ -9,10 +11,10 @@ CONDITION = "AcceleratorWarning"
 REASON = "AcceleratorUnused"
 
 
-def find_warning(spec: TrainingSpec) -> str | None:
+def find_warnings(spec: TrainingSpec) -> Iterator[str]:
     """A script gets no warning, because it chooses its own device."""
     if spec.recipe is None:
-        return None
+        return
     names: list[str] = []
     unused: set[str] = set()
     for party in spec.parties:
@@ -21,8 +23,8 @@ def find_warning(spec: TrainingSpec) -> str | None:
             names.append(party.name)
             unused.update(resource[:320] for resource in found)
     if not names:
-        return None
-    return (
+        return
+    yield (
         f"{join_first(names, 3)}: trainer.resources reserves {join_first(sorted(unused), 3)}, "
         "which recipes cannot use. Without a CUDA or ROCm GPU, each rank trains on the CPU with "
         "the model in host memory; request nvidia.com/gpu instead, or use your own script"

@@ -8,7 +8,6 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.common.formatting import join_first, pluralize
 from fedtrain.contract import ROUGE_METRICS, TEXT_METRICS, TOOL_CALL_METRIC
 
-REASON = "ScoreSettings"
 _GENERATED = ("chrf", *ROUGE_METRICS)
 _REPORTED = (*TEXT_METRICS, TOOL_CALL_METRIC)
 _HIGHEST = {"chrf": 100, "accuracy": 1, TOOL_CALL_METRIC: 1, **dict.fromkeys(ROUGE_METRICS, 1)}

@@ -1,0 +1,38 @@
+"""A lasting warning, and how a view says each one only once."""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from fedoperator.rounds.plan import Event
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LastingWarning(Event):
+    """A warning that is new if its reason has not been given for one of its `subjects`, such as
+    participants. The message may differ anyway, for example in the number of its round."""
+
+    subjects: frozenset[str]
+    warning: bool = True
+
+
+def build_warning(reason: str, message: str, subjects: Iterable[str] = ()) -> LastingWarning:
+    """Without `subjects`, only a warning with the same message counts as a repetition."""
+    return LastingWarning(reason=reason, message=message, subjects=frozenset(subjects or [message]))
+
+
+class Given:
+    """The warnings that a view has given."""
+
+    def __init__(self) -> None:
+        self._subjects: dict[str, set[str]] = defaultdict(set)
+
+    def add_new(self, warnings: Iterable[LastingWarning]) -> list[LastingWarning]:
+        """Note the warnings, and return those that say something new."""
+        new = []
+        for warning in warnings:
+            known = self._subjects[warning.reason]
+            if not warning.subjects <= known:
+                known |= warning.subjects
+                new.append(warning)
+        return new

@@ -1,0 +1,64 @@
+"""Lists the warnings about a valid spec."""
+
+from collections.abc import Callable, Iterable, Iterator
+
+from fedoperator.api.training import TrainingSpec
+from fedoperator.common.formatting import join_first
+from fedoperator.rounds.status.warnings import (
+    accelerators,
+    fine_tuning,
+    overrides,
+    ranks,
+    scores,
+    shares,
+    templates,
+)
+from fedoperator.rounds.status.warnings.lasting import LastingWarning, build_warning
+from fedoperator.verdicts import direction
+
+
+def _warn_of_strategy(spec: TrainingSpec) -> Iterator[str]:
+    """This is no validation rule, because that would refuse every edit of a stored training."""
+    if spec.recipe is not None and not spec.only_evaluates and spec.strategy.info.counts_steps:
+        yield (
+            f"spec.strategy: a recipe cannot use {spec.strategy.name}, which needs SGD instead of "
+            "AdamW, so the training will fail; remove it, and for participants of unequal size, "
+            "set weight: {by: Uniform}"
+        )
+
+
+def _warn_of_reshuffling(spec: TrainingSpec) -> Iterator[str]:
+    if spec.recipe is None or spec.recipe.duration is None:
+        return
+    if names := [one.name for one in spec.participants if not one.has_scratch]:
+        yield (
+            f"{join_first(names, 3)}: with recipe.duration and no scratch claim, each round on a "
+            "cluster reshuffles the records, so it repeats some and misses others; set scratch"
+        )
+
+
+KINDS: dict[str, Callable[[TrainingSpec], Iterable[str]]] = {
+    "AnswerRevealed": templates.find_warnings,
+    "StrategyUnusable": _warn_of_strategy,
+    accelerators.REASON: accelerators.find_warnings,
+    ranks.REASON: ranks.find_warnings,
+    "ShareMayChange": shares.find_warnings,
+    "OverrideDrops": overrides.find_warnings,
+    direction.REASON: direction.list_warnings,
+    "ScoreSettings": scores.find_warnings,
+    "FineTuningNeedsScratch": fine_tuning.warn_of_lost_models,
+    "ManyEpochs": fine_tuning.warn_of_many_epochs,
+    "RecordsReshuffled": _warn_of_reshuffling,
+}
+"""For each reason, the function that finds its messages."""
+
+ABOUT_CLUSTERS = frozenset({"ShareMayChange", "FineTuningNeedsScratch", "RecordsReshuffled"})
+"""`fedtrain run` mounts no volumes, and gives everybody a scratch folder."""
+
+
+def list_warnings(spec: TrainingSpec, *, is_local: bool = False) -> list[LastingWarning]:
+    warnings = []
+    for reason, find in KINDS.items():
+        if not (is_local and reason in ABOUT_CLUSTERS):
+            warnings += [build_warning(reason, message) for message in find(spec)]
+    return warnings
