@@ -8,6 +8,7 @@ import yaml
 
 from fedoperator.api.training import TrainingSpec
 from fedoperator.cli import main
+from fedoperator.cli.commands.init import document
 from fedoperator.client import manifest
 from fedoperator.rounds.status.warnings import of_spec
 from tests.support.init_command import _in_empty_folder, init, read_spec
@@ -110,7 +111,7 @@ def test_unequal_participants_whose_answers_are_labels_get_one_model(init, flags
 @pytest.mark.parametrize(
     ("sizes", "flag", "settings"),
     [
-        ((100, 10), "--model=HuggingFaceTB/SmolLM2-360M-Instruct", (20, 0.2, 0.0024)),
+        ((100, 10), "--model=Qwen/Qwen2.5-0.5B-Instruct", (20, 0.2, 0.0024)),
         ((1800, 160), "--epochs=2", (8, 0.25, 0.004)),
     ],
 )
@@ -137,11 +138,13 @@ def test_one_model_reaches_as_far_as_the_panel_until_a_budget_is_added(init, siz
         (100, ["--steps=2"]),
         (100, ["--epsilon=3", "--one-record-per-person", "--participants=3"]),
         (1990, ["--epochs=2"]),  # too few steps for the small one
-        (100, ["--model=HuggingFaceTB/SmolLM2-1.7B-Instruct"]),
+        (100, ["--model=a/wider-model"]),
         (100, ["--model=of/unknown-width"]),
     ],
 )
-def test_labels_change_no_training_for_which_one_model_is_unproven(init, large, flags):
+def test_labels_change_no_training_for_which_one_model_is_unproven(init, large, flags, monkeypatch):
+    monkeypatch.setitem(document._SIZES, "a/wider-model", document.ModelSize(10**9, 1024))
+
     def read_settings(files, folder):
         init(*files, *flags, f"--out={folder}")
         spec = yaml.safe_load(Path(folder, "federation.yaml").read_bytes())["spec"]

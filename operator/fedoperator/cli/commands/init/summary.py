@@ -177,7 +177,7 @@ def _describe_balance(recipe: str, choices: Choices) -> Iterator[str]:
             "Their sizes differ widely, so each then fine-tunes the shared model for itself, for "
             f"{epochs:g} {unit} (spec.personalization). {fine_tuned.MAY_FORGET}"
         )
-    elif one_model.has_rate(choices.tuning["recipe"] | {"name": recipe}):
+    elif one_model.has_rate(choices.tuning.get("recipe", {}) | {"name": recipe}):
         yield (
             "Their sizes differ widely, so they train one model in short rounds at a falling rate. "
             "Check the smallest participant's score afterwards."
