@@ -112,7 +112,7 @@ def warmed_by_hand():
         rnd.submit(samples=200)
 
 
-def by_epochs(epochs=1, cured=False, warm_up=5):
+def by_epochs(epochs=1, cured=False, warm_up=5, restarts=False):
     """Sets the next epoch's rate at the end of each epoch, as timm does."""
     model, optimizer = build()
 
@@ -121,7 +121,7 @@ def by_epochs(epochs=1, cured=False, warm_up=5):
 
     set_rate(0)
     for rnd in rounds(model, optimizer=optimizer):
-        first = (rnd.number - 1) * epochs
+        first = 0 if restarts else (rnd.number - 1) * epochs
         if cured:
             set_rate(first)
         for epoch in range(first, first + epochs):
@@ -136,6 +136,15 @@ def decayed_in_each_round(*steps):
         count = steps[rnd.number - 1]
         scheduler = lr_scheduler.CosineAnnealingLR(optimizer, count)
         train(model, optimizer, BATCHES[:1] * count, scheduler)
+        rnd.submit(samples=200)
+
+
+def warmed_from_zero():
+    model, optimizer = build()
+    for rnd in rounds(model):
+        for share in (0, 1, 0.5):
+            optimizer.param_groups[0]["lr"] = share * 0.9**rnd.number
+            train(model, optimizer, BATCHES[:1])
         rnd.submit(samples=200)
 
 
@@ -220,6 +229,7 @@ MISTAKES = {
     "split": (split, "SplitChanges"),
     "a rate for the next epoch": (by_epochs, "ScheduleRestarts"),
     "a rate for the next of two epochs": (partial(by_epochs, 2, warm_up=9), "ScheduleRestarts"),
+    "epochs that restart": (partial(by_epochs, 2, restarts=True), "ScheduleRestarts"),
     "a second module": (adversarial, "OutsideModel"),
 }
 CURES = {
@@ -247,6 +257,7 @@ HARMLESS = {
     "a decay in rounds of different lengths": partial(decayed_in_each_round, 4, 6, 5),
     "a module in rnd.state": partial(adversarial, keep=lambda rnd: rnd.state.update(critic=[1])),
     "a module in rnd.scratch": partial(adversarial, keep=lambda rnd: rnd.scratch),
+    "a warm-up from zero to a falling peak": warmed_from_zero,
     "a copy": copied,
     "a copy and the model": partial(copied, steps_model=True),
     "copies in float32": with_master_weights,

@@ -39,8 +39,9 @@ SCRIPT_WARNINGS = {
     ),
     SCHEDULE_RESTARTS: (
         "the learning rate schedule restarts in every round, which resets the rate that the last "
-        "one left; begin each round by setting its rate, as with timm's `scheduler.step(epoch)`, "
-        "or create the schedule inside the loop as `LambdaLR(optimizer, lambda step: "
+        "one left; begin each round by setting its rate, as with timm's "
+        "`scheduler.step((rnd.number - 1) * epochs_per_round)`, or create the schedule inside the "
+        "loop as `LambdaLR(optimizer, lambda step: "
         "0.99 ** (step + (rnd.number - 1) * n))`, with your own formula, where n is how often a "
         "round calls `scheduler.step()`, or use `hf.train_across_rounds` for a Transformers Trainer"
     ),
@@ -58,13 +59,14 @@ SCRIPT_WARNINGS = {
     ),
     NOISE_SEEDED: (
         "the script seeds torch in a round, so whoever knows that seed can subtract Opacus's noise "
-        "from the update, and its epsilon means nothing; move `torch.manual_seed(...)` above the "
+        "from the update, and its epsilon means nothing; remove `torch.manual_seed(...)` from the "
         "loop over rounds, or use `rnd.train_privately`"
     ),
     OUTSIDE_MODEL: (
         "an optimizer trains parameters beside the model's, which are not averaged, and which a "
-        "new process loses; write `rounds(nn.ModuleDict({'model': model, 'other': other}))`, and "
-        "list those that must stay at the participant in spec.exchange.exclude, such as `other.*`"
+        "new process loses; write `rounds(nn.ModuleDict({'model': model, 'other': other}))`, which "
+        "`evaluate` then gets too. To keep a module at the participant, give that a scratch claim, "
+        "and list `other.*` in spec.exchange.exclude"
     ),
 }
 """The words for each habit of a script that goes wrong in rounds, for its log and the operator."""

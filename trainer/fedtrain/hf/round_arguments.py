@@ -9,6 +9,7 @@ import dataclasses
 import dis
 import inspect
 import itertools
+import secrets
 from collections.abc import Callable, Iterator
 from types import CodeType
 from typing import Any
@@ -59,7 +60,7 @@ _LIBRARIES = ("transformers.", "trl.", "sentence_transformers.")
 
 def set_seed(seed: int) -> None:
     """Seed the global generators as Transformers does, unless that would reveal Opacus's noise."""
-    transformers.set_seed(seed)
+    transformers.set_seed(secrets.randbits(32) if opacus_noise.is_in_use() else seed)
     opacus_noise.hide_seeds()
 
 

@@ -28,6 +28,7 @@ from fedtrain.hf.private_log import find_private_task, redirect_log
 from fedtrain.hf.private_training import Patients, train_round
 from fedtrain.hf.reference_model import watch_reference
 from fedtrain.hf.round_arguments import BeforeRound, RoundArguments, set_seed
+from fedtrain.participant import opacus_noise
 from fedtrain.participant.loop import rounds
 from fedtrain.participant.round import Round
 from fedtrain.participant.session import Evaluate
@@ -461,6 +462,13 @@ def _begin_round(trainer: Trainer, rnd: Round, arguments: RoundArguments) -> Non
     # All ranks use the same seed, because the Trainer's samplers must draw the same order on each
     # rank.
     set_seed(rnd.seed)
+    is_grouped = trainer.args.train_sampling_strategy == "group_by_length"
+    if is_grouped and trainer.args.world_size > 1 and opacus_noise.is_in_use():
+        message = (
+            "with Opacus, each rank has secret random numbers, so group_by_length would train on "
+            'some records twice and on others never; set train_sampling_strategy="random"'
+        )
+        raise ContractError("ArgumentIgnored", message)
     trainer.accelerator.dataloader_config.data_seed = rnd.seed
     # The samplers of TRL and sentence-transformers take their seed from the arguments.
     trainer.args.seed = trainer.args.data_seed = rnd.seed

@@ -6,7 +6,7 @@ global generators get a secret state wherever fedtrain would seed them.
 """
 
 import functools
-import os
+import secrets
 import sys
 from typing import Any
 
@@ -31,10 +31,11 @@ def hide_seeds() -> None:
 
     from fedtrain.privacy.dpsgd import randomness
 
+    torch.manual_seed(secrets.randbits(64))  # for other devices than CUDA's, such as a Mac's GPU
     randomness.reseed_generators()
     # The state begins with the seed that it reports, which has no effect on the numbers.
     state = torch.get_rng_state()
-    state[:8] = torch.tensor(list(os.urandom(8)), dtype=torch.uint8)
+    state[:8] = torch.tensor(list(secrets.token_bytes(8)), dtype=torch.uint8)
     torch.set_rng_state(state)
     _mark = torch.initial_seed()
 

@@ -4,6 +4,7 @@ import contextlib
 import copy
 import os
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from fedtrain.checkpoint import round_state
@@ -135,10 +136,11 @@ class ScriptChecks:
     def _add_round(self, history: History, trace: Trace) -> list[str]:
         """Add this round to `history`, and return the reasons to warn of it."""
         parameters = habits.fingerprint(sorted(self._task.parameters.items()))
-        # An edit of the parameters may shorten the rounds on purpose.
+        # An edit of the parameters may shorten the rounds or change the rates on purpose.
         if self._task.round == 1 or parameters != history.parameters:
             history.parameters = parameters
             history.first_steps = trace.steps
+            history.trace = replace(history.trace, rates=[])
         found = []
         if self._task.round > history.round:  # another attempt should repeat its round
             found = list(habits.compare_rounds(history, trace))

@@ -93,8 +93,8 @@ def summarize_schedule(rates: Rates, following: float, advance: Advance | None) 
         is_flat = advance.is_function and following == rates.first
         if not is_flat:
             return fingerprint([rates.first, advance.position])
-    # A scheduler sets the next rate after a step, and a hand-written schedule before the next one.
-    is_rising = rates.is_rising if advance is None else following > rates.last
+    # A scheduler sets the next rate after a step. A hand-written one may do so before the next.
+    is_rising = following > rates.last or (advance is None and rates.is_rising)
     if is_rising and not rates.has_fallen:
         return fingerprint(rates.first)
     return None
@@ -126,7 +126,8 @@ def _has_lost_rate(previous: Trace, trace: Trace) -> bool:
         return True
     # A deliberate decay takes the same course in each round of the same length. A schedule that
     # counts the epochs of all rounds jumps ahead instead, once it sets its next rate.
-    return trace.steps == previous.steps and trace.rates != previous.rates
+    # But any warm-up may begin at zero.
+    return old != 0 and trace.steps == previous.steps and trace.rates != previous.rates
 
 
 def has_second_module(

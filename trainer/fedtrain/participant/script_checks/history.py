@@ -28,7 +28,8 @@ class Trace:
     schedule: str | None = None
     """A fingerprint of the schedule, if it advanced only once or ended in its warm-up."""
     rates: list[float] = field(default_factory=list)
-    """The first two different learning rates of its steps, or the only one."""
+    """The first two different learning rates of its steps, or the only one, unless a scheduler
+    of torch has set them."""
     left_rate: float | None = None
     """The rate with which it left its optimizer."""
 

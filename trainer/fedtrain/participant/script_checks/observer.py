@@ -67,15 +67,11 @@ class Observer:
         if (rates := self._rates) is None:
             return trace
         following = float(self._group["lr"])
-        second = rates.second
-        if second is None and self._advance is not None:  # its first decay may just end the round
-            second = following
-        return replace(
-            trace,
-            schedule=habits.summarize_schedule(rates, following, self._advance),
-            rates=[rate for rate in (rates.first, second) if rate is not None],
-            left_rate=following,
-        )
+        schedule = habits.summarize_schedule(rates, following, self._advance)
+        if self._advance is not None:  # `schedule` says all about one of torch's schedulers
+            return replace(trace, schedule=schedule)
+        course = [rate for rate in (rates.first, rates.second) if rate is not None]
+        return replace(trace, schedule=schedule, rates=course, left_rate=following)
 
     def has_second_module(self) -> bool:
         shapes = {key: tuple(one.shape) for key, one in self._trainable.items() if not is_lazy(one)}
