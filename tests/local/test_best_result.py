@@ -114,9 +114,11 @@ def test_every_view_names_the_same_round_score_and_caveat(best, tmp_path, capsys
 
 def test_a_score_that_is_not_finite_is_reported(best, capsys):
     assert re.search(rf"round 3/7 .*{re.escape(CAVEAT)}", best.ran.stdout)
-    assert "NotFinite: round 3" in best.ran.stderr
+    assert best.ran.stderr.count("NotFinite: round ") == 1
     assert main(["describe", str(best.out)]) == 0
-    assert re.search(r"Warning: +round 7: .*NaN.*accuracy at south", capsys.readouterr().out)
+    assert re.search(
+        r"Warning: +NotFinite: round 7: .*NaN.*accuracy at south", capsys.readouterr().out
+    )
 
 
 def test_the_summaries_have_the_best_model_and_its_score(best, digest, capsys):

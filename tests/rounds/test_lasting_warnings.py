@@ -215,6 +215,27 @@ def test_every_view_gives_the_warning_once(kind, tmp_path, capsys):
     assert counts == dict.fromkeys(shown, 1)
 
 
+def test_a_live_view_gives_the_warning_of_a_training_that_only_evaluates(capsys):
+    cluster = a_cluster(2, rounds=0).settle()
+    stored = Stored(cluster.training)
+    printer = ProgressPrinter(Console(), stored.get_round, list_rounds=stored.list_rounds)
+    printer.update(cluster.training)
+    while not cluster.settle().training.status.terminal:
+        cluster.succeed_all()
+    stored.training, rnd = cluster.training, cluster.round(0)
+    stored.rounds[0] = rnd.replace(status=ROUNDS["NotFinite"](rnd.status))
+    printer.update(cluster.training)
+    assert "NotFinite: " in capsys.readouterr().err
+    with pytest.warns(UserWarning, match="NotFinite"):
+        FinishedRun(stored).wait()
+
+
+def test_an_edit_gets_the_warning_that_it_causes_in_an_evaluated_round():
+    cluster = a_cluster(2, **RANKED).in_round(2).succeed_all()
+    cluster.edit_spec(stop={"metric": "acuracy", "patience": 5})
+    assert "MetricMissing" in [event.reason for event in cluster.settle().events]
+
+
 @pytest.mark.parametrize("kind", SPECS)
 def test_only_warnings_about_clusters_stay_out_of_a_local_run(kind):
     training = a_training(**{"participants": 2, "rounds": 2} | SPECS[kind])

@@ -2,7 +2,7 @@
 
 import abc
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
@@ -22,7 +22,7 @@ from fedoperator.notebook.rounds import Round
 from fedoperator.report.text import activity, baselines_table, result_text
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.rounds.status.warnings import of_training
-from fedoperator.rounds.status.warnings.lasting import Given
+from fedoperator.rounds.status.warnings.lasting import Given, LastingWarning
 from fedoperator.verdicts import by_label, gain, gain_text, guarantee, memorization, model_choice
 from fedoperator.verdicts.caveats import list_caveats
 from fedoperator.verdicts.result import Result, find_result
@@ -61,7 +61,7 @@ class Run(abc.ABC):
             over = self._is_finished()
             training = self._get_training()
             records = list(self._completed_rounds(number, training))
-            for warning in self._given.add_new(of_training.list_warnings(training, records)):
+            for warning in self._given.add_new(self._find_warnings(training, records)):
                 warnings.warn(f"{warning.reason}: {warning.message}", stacklevel=2)
             for record in records:
                 yield self._round(record)
@@ -184,8 +184,15 @@ class Run(abc.ABC):
         scores = self._render_fine_tuned(training) + self._render_verdicts(training)
         return rounds + now + html.paragraphs([*notes, *self._list_warnings(training)]) + scores
 
+    def _find_warnings(
+        self, training: Training, records: Iterable[FederatedRound]
+    ) -> list[LastingWarning]:
+        """Those of `records`, and of the initial model's evaluation."""
+        initial = filter(None, [self._source.get_round(training, 0)])
+        return of_training.list_warnings(training, [*initial, *records])
+
     def _list_warnings(self, training: Training) -> list[str]:
-        found = of_training.list_warnings(training, self._completed_rounds(1, training))
+        found = self._find_warnings(training, self._completed_rounds(1, training))
         shown = training.status.message
         return [f"Warning: {one.message}" for one in found if one.message not in shown]
 

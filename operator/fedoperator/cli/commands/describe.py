@@ -37,7 +37,7 @@ from fedoperator.rounds.privacy import abandonment, privacy_budget
 from fedoperator.rounds.scores import evaluation_only
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.rounds.status import outlook
-from fedoperator.rounds.status.warnings import of_training
+from fedoperator.rounds.status.warnings import of_spec, of_training
 from fedoperator.runtime.run_directory import NAMESPACE, RunDir
 from fedoperator.runtime.suspend_files import is_set_in_manifest
 from fedoperator.verdicts import (
@@ -129,15 +129,19 @@ def run(options: argparse.Namespace) -> int:
     print_section(("round", "missing", "reason", "message"), lost)
     if not training.status.terminal:
         print_section(("round", "waiting", "reason", "message"), list(list_waiting(records)))
-    warned = {warning.reason for warning in of_training.list_warnings(training, records)}
+    lasting = [
+        *of_spec.list_warnings(training.spec),
+        *of_training.list_without_spec(training, records),
+    ]
+    warned = {warning.message for warning in lasting}
     conditions = [
         (c.type, c.status, c.reason, c.message)
         for c in training.status.conditions
         if c.type not in ("Stalled", "Reconciling")  # these repeat another one, for Flux
-        and not (c.type.endswith("Warning") and c.reason in warned)
+        and c.message not in warned
     ]
     print_section(("condition", "status", "reason", "message"), conditions)
-    others = [event for event in events if event.get("reason") not in warned]
+    others = [event for event in events if event.get("message") not in warned]
     recent = [[event.get(name) for name in _EVENT_FIELDS] for event in others[-_MAX_EVENTS:]]
     print_section(("time", "type", "event", "message"), recent)
     return 0
@@ -354,7 +358,7 @@ def _describe_problems(
             share = f"{100 * stats.mean_norm / stats.norm_bound:.3g}% of the bound"
             yield "Mean update", f"norm {stats.mean_norm:.3g} in round {number}, {share}"
     for warning in of_training.list_warnings(training, records):
-        yield "Warning", warning.message
+        yield "Warning", f"{warning.reason}: {warning.message}"
     causes = [(r.spec.round, r.status.abandoned) for r in records if r.status.abandoned]
     for number, cause in causes[-_MAX_ABANDONED:]:
         yield "Abandoned", f"round {number}: {cause.reason}: {cause.message}"

@@ -114,7 +114,8 @@ def _describe_result(side: Side, names: Sequence[str]) -> Iterator[str]:
     metrics = side.result.metrics
     totals = Totals.from_scores(side.result)
     scores = replace(totals, metrics={name: metrics[name] for name in names if name in metrics})
-    yield f"result: {result_text.describe(side.training, list(side.rounds.values()))}"
+    records = list(side.rounds.values())
+    yield f"result: {result_text.describe_with_warning(side.training, records)}"
     yield scores.format(", ") or "no scores of this model were reported"
     yield from findings.format_lines(side.result)
 

@@ -186,21 +186,21 @@ def _render_bar(training: Training, tone: Tone) -> Raw:
 def _render_warnings(figures: ReportData) -> Cell:
     if not (warnings := list(_list_warnings(figures))):
         return None
-    more = len(warnings) - _MAX_WARNINGS
+    rest = warnings[_MAX_WARNINGS:]
     return widgets.notice(
         element("b", "Warnings"),
-        widgets.bullets(map(widgets.prose, warnings[-_MAX_WARNINGS:])),
-        markup.collapsible(f"{more} more", widgets.bullets(warnings[:more])) if more > 0 else None,
+        widgets.bullets(map(widgets.prose, warnings[:_MAX_WARNINGS])),
+        markup.collapsible(f"{len(rest)} more", widgets.bullets(rest)) if rest else None,
         tone="warn",
         key="look-at",
     )
 
 
 def _list_warnings(figures: ReportData) -> Iterator[str]:
-    for record in figures.trained:
-        if (cause := record.status.abandoned) is not None:
-            yield f"round {record.spec.round} was abandoned: {cause.reason}: {cause.message}"
     shown = _choose_message(figures.training)
     for warning in of_training.list_warnings(figures.training, figures.records):
         if warning.message not in shown:
             yield warning.message
+    for record in reversed(figures.trained):
+        if (cause := record.status.abandoned) is not None:
+            yield f"round {record.spec.round} was abandoned: {cause.reason}: {cause.message}"

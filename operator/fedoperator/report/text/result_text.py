@@ -31,6 +31,12 @@ def describe(
     return "; ".join(parts)
 
 
+def describe_with_warning(training: Training, records: Sequence[FederatedRound]) -> str:
+    """The same for a view that lists no warnings."""
+    unranked = result.describe_unranked(training) if training.status.terminal else ""
+    return "; ".join(filter(None, [describe(training, records), unranked]))
+
+
 def list_further_caveats(training: Training, found: result.Result) -> list[str]:
     """The caveats that the status's message lacks, as it may if an older version wrote it."""
     status = training.status

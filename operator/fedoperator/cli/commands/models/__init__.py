@@ -122,7 +122,7 @@ def _list(options: argparse.Namespace) -> int:
     table.print_table(["round", "digest", *names, *details], cells, fit=not options.all)
     metric_columns.print_notes(names, records)
     if (delivered := result.find_result(training, records)) is not None:
-        print("\nResult:", escape.line(result_text.describe(training, records)))
+        print("\nResult:", escape.line(result_text.describe_with_warning(training, records)))
         for line in findings.format_lines(delivered):
             print(escape.line(line))
     return 0

@@ -56,6 +56,8 @@ class ProgressPrinter:
         printed = self._print_rounds(training, get_round)
         if self._last is None:  # rounds that get no line may have warnings too
             printed = self._list_rounds(training) or printed
+        elif status.round <= 2 or status.terminal:  # round 0 is evaluated, but gets no line
+            printed = [*filter(None, [get_round(0)]), *printed]
         self._console.print_warnings(training, printed)
         if self._last is None or _change_key(self._last.status) != _change_key(status):
             self._print_phase(training, first=self._last is None)

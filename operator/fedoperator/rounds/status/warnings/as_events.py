@@ -1,26 +1,24 @@
 """Gives each lasting warning as an event when it first appears."""
 
-from collections import Counter
-
 from fedoperator.api.round import Rounds
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.rounds.status.warnings import of_round, of_spec, of_training
-from fedoperator.rounds.status.warnings.lasting import Given, LastingWarning
+from fedoperator.rounds.status.warnings.lasting import Given, LastingWarning, limit_similar
 from fedoperator.verdicts import direction
-
-_MAX_SIMILAR = 5
 
 
 def list_events(
     training: Training, after: TrainingStatus, rounds_before: Rounds, rounds_after: Rounds
 ) -> list[LastingWarning]:
-    """The spec's warnings follow every edit, because its earlier form is unknown. Only the latest
-    rounds are known too, so a warning that returns after them is given again."""
+    """An edit repeats those of the spec and of the latest rounds, because the earlier spec is
+    unknown. So are older rounds, so a warning that returns after them is given again."""
     spec, before = training.spec, training.status
     given, events = Given(), []
     if after.observed_generation != before.observed_generation:
         events += given.add_new(of_spec.list_warnings(spec, is_local=training.is_local))
+        for rnd in rounds_after.values():
+            events += given.add_new(of_round.list_warnings(spec, rnd))
     changed = [rnd for n, rnd in sorted(rounds_after.items()) if rnd != rounds_before.get(n)]
     found = list(of_training.list_without_spec(training.replace(status=after), changed))
     if before.metrics:  # an earlier evaluation has shown it
@@ -30,7 +28,7 @@ def list_events(
         repeats = _must_repeat_directions(training, after)
         given.add_new(one for one in known if not (repeats and one.reason == direction.REASON))
         events += given.add_new(found)
-    return _limit_similar(events)
+    return limit_similar(events)
 
 
 def _must_repeat_directions(training: Training, after: TrainingStatus) -> bool:
@@ -40,13 +38,3 @@ def _must_repeat_directions(training: Training, after: TrainingStatus) -> bool:
     is_in_doubt = after.terminal and spec.stop and direction.is_contradicted(spec, spec.stop.metric)
     is_edited = after.observed_generation != before.observed_generation
     return bool(is_edited or has_turned or is_in_doubt)
-
-
-def _limit_similar(events: list[LastingWarning]) -> list[LastingWarning]:
-    counts = Counter[str]()
-    kept = []
-    for event in events:
-        counts[event.reason] += 1
-        if counts[event.reason] <= _MAX_SIMILAR:
-            kept.append(event)
-    return kept

@@ -1,10 +1,12 @@
 """A lasting warning, and how a view says each one only once."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
 
 from fedoperator.rounds.plan import Event
+
+_MAX_SIMILAR = 5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,6 +21,17 @@ class LastingWarning(Event):
 def build_warning(reason: str, message: str, subjects: Iterable[str] = ()) -> LastingWarning:
     """Without `subjects`, only a warning with the same message counts as a repetition."""
     return LastingWarning(reason=reason, message=message, subjects=frozenset(subjects or [message]))
+
+
+def limit_similar(warnings: Iterable[LastingWarning]) -> list[LastingWarning]:
+    """The first few with each reason."""
+    counts = Counter[str]()
+    kept = []
+    for warning in warnings:
+        counts[warning.reason] += 1
+        if counts[warning.reason] <= _MAX_SIMILAR:
+            kept.append(warning)
+    return kept
 
 
 class Given:

@@ -8,7 +8,12 @@ from fedoperator.rounds.output import output_check
 from fedoperator.rounds.participants import weight_warning
 from fedoperator.rounds.scores import target
 from fedoperator.rounds.status.warnings import of_round, of_spec
-from fedoperator.rounds.status.warnings.lasting import Given, LastingWarning, build_warning
+from fedoperator.rounds.status.warnings.lasting import (
+    Given,
+    LastingWarning,
+    build_warning,
+    limit_similar,
+)
 from fedoperator.verdicts import direction, result
 
 
@@ -51,11 +56,12 @@ KINDS: dict[str, Callable[[Training], Iterable[LastingWarning]]] = {
 
 
 def list_warnings(training: Training, rounds: Iterable[FederatedRound]) -> list[LastingWarning]:
-    """Each warning once. Of one that several `rounds` have, this is the newest."""
+    """Each warning once. Of one that several `rounds` have, this is the newest, and of
+    one that keeps finding new subjects, the newest few."""
     newest_first = sorted(rounds, key=lambda rnd: -rnd.spec.round)
     given = Given()
     warnings = given.add_new(of_spec.list_warnings(training.spec, is_local=training.is_local))
-    return warnings + given.add_new(list_without_spec(training, newest_first))
+    return limit_similar(warnings + given.add_new(list_without_spec(training, newest_first)))
 
 
 def list_without_spec(
