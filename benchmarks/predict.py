@@ -1,4 +1,4 @@
-"""Compares `fedtrain predict` with Transformers' pipeline, and measures its memory.
+"""Compares `fedtrain predict` for a classifier with Transformers' pipeline, in time and memory.
 
     python -m benchmarks.predict banking77/test.csv
 
@@ -27,8 +27,6 @@ from fedtrain.recipes.prediction import program
 from fedtrain.recipes.training.loading import has_fast_bf16
 
 ENCODER = "sentence-transformers/all-MiniLM-L6-v2"
-DECODER = "HuggingFaceTB/SmolLM2-135M-Instruct"
-PROMPTS, NEW_TOKENS = 64, 16
 
 
 def save_classifier(folder: Path, **config: Any) -> Path:
@@ -56,7 +54,6 @@ def predict(model: Path, file: Path, *flags: str) -> None:
 def run_pipeline(task: Any, model: Path, inputs: Sequence[object], **options: Any) -> None:
     dtype = torch.bfloat16 if has_fast_bf16() else torch.float32
     pipeline: Any = transformers.pipeline(task, str(model), dtype=dtype)
-    pipeline.tokenizer.padding_side = "left" if task == "text-generation" else "right"
     pipeline(inputs, batch_size=32, **options)
 
 
@@ -90,24 +87,12 @@ def main(folder: Path, source: Path) -> None:
     measure_memory(folder, texts)  # The peak never falls, so this comes first.
     print("| Model | Records | predict, records/s | pipeline, records/s | Ratio |")
     compare_classification(folder, texts)
-    compare_generation(folder, texts)
 
 
 def compare_classification(folder: Path, texts: Sequence[str]) -> None:
     model, table = save_classifier(folder / "classifier"), write_texts(folder / "all.csv", texts)
     theirs = partial(run_pipeline, "text-classification", model, texts, truncation=True)
     print(compare(ENCODER, len(texts), partial(predict, model, table), theirs), flush=True)
-
-
-def compare_generation(folder: Path, texts: Sequence[str]) -> None:
-    model, _ = hub_download.fetch(DECODER, None, None, early=False)
-    prompts = texts[:: len(texts) // PROMPTS][:PROMPTS]
-    flags = f"--max-new-tokens={NEW_TOKENS}", "--max-length=512", "--system-prompt="
-    ours = partial(predict, model, write_texts(folder / "prompts.csv", prompts), *flags)
-    chats = [[{"role": "user", "content": prompt}] for prompt in prompts]
-    greedy = {"max_new_tokens": NEW_TOKENS, "do_sample": False}
-    theirs = partial(run_pipeline, "text-generation", model, chats, **greedy)
-    print(compare(DECODER, len(prompts), ours, theirs))
 
 
 if __name__ == "__main__":

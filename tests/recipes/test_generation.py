@@ -97,7 +97,31 @@ def test_a_batch_gives_the_answers_of_one_prompt_at_a_time(kind, options):
     expected = [generate_alone(model, one, min(LIMIT, context - len(one))) for one in prompts]
     assert len(set(map(len, expected))) > 1
     model.generation_config.update(do_sample=True, repetition_penalty=9.0, min_new_tokens=4)
-    assert Generator(model, LIMIT, stops_early=True).generate(prompts, tokens=100) == expected
+    for widens in (False, True):
+        generator = Generator(model, LIMIT, stops_early=True, may_widen=widens)
+        assert generator.generate(prompts, tokens=100) == expected
+
+
+@pytest.mark.parametrize(("heads", "sizes"), [(1, [40]), (512, [26, 14]), (4096, [13, 13, 13, 1])])
+def test_a_cpu_widens_its_batches_as_far_as_the_cache_fits(heads, sizes):
+    """512 heads of 8 values need 64 KiB for a token. No batch is narrower than without widening."""
+    model, prompts = build_model("llama"), {at: [4] * 15 for at in range(40)}
+    model.config.update({"num_hidden_layers": 2, "head_dim": 8, "num_key_value_heads": heads})
+    model.config.max_position_embeddings = 1024
+    generator = Generator(model, 300, stops_early=True, may_widen=True)
+    assert list(map(len, generator._plan_batches(prompts, 4096, None))) == sizes
+
+
+def test_a_cache_that_grows_in_place_gives_the_same_answers_beyond_its_spare_room():
+    model = build_model("llama", max_position_embeddings=128)
+    model.generation_config.eos_token_id = [13]
+    prompts = [[4 + n] * (1 + n % 3) + [20] for n in range(9)]
+    plain, wide = (
+        Generator(model, 70, stops_early=True, may_widen=widens).generate(prompts)
+        for widens in (False, True)
+    )
+    assert wide == plain
+    assert min(map(len, plain)) < 32 < max(map(len, plain))
 
 
 def test_short_prompts_are_not_padded_to_the_length_of_a_very_long_one():

@@ -18,6 +18,7 @@ from transformers.modeling_outputs import BaseModelOutput
 
 from fedtrain import compat
 from fedtrain.log import log
+from fedtrain.recipes.sft import cpu_cache
 from fedtrain.recipes.sft.prompt_cache import (
     Ids,
     Inputs,
@@ -47,6 +48,7 @@ class Generator:
             Untuned, BART would write nothing else.
         may_fill_gpu: Whether a GPU's free memory may decide the size of a batch.
         may_share_prefix: Whether the prompts' common prefix may be read only once.
+        may_widen: Whether a CPU may decode more rows than fit into `tokens`, as `cpu_cache` allows.
     """
 
     def __init__(
@@ -58,6 +60,7 @@ class Generator:
         first_token: int | None = None,
         may_fill_gpu: bool = False,
         may_share_prefix: bool = False,
+        may_widen: bool = False,
     ) -> None:
         self._model, self._limit, self._stops_early = model, max_new_tokens, stops_early
         self._given = [] if first_token is None else [first_token]
@@ -69,6 +72,7 @@ class Generator:
         is_decoder_with_positions = "position_ids" in self._arguments and not self._has_encoder
         self._may_share = may_share_prefix and is_decoder_with_positions and not _is_sharded(model)
         self._is_sharing_checked = False
+        self._widens = may_widen and model.device.type == "cpu"
 
     @torch.no_grad()
     def generate(
@@ -77,7 +81,8 @@ class Generator:
         """Return each prompt's answer without its stop token; collective if the model is sharded.
 
         A batch has one prompt, or at most `size` that fit into `tokens` with their answers. A
-        generator that fills the GPU ignores `tokens` until it has run out of memory once.
+        generator that fills the GPU ignores `tokens` until it has run out of memory once, and one
+        that widens counts only the prompts against it.
         """
         answers: dict[int, list[int]] = {}
         if self._fills_gpu:
@@ -127,7 +132,7 @@ class Generator:
         order = sorted(prompts, key=lambda at: len(prompts[at]), reverse=True)
         while order:
             width = len(prompts[order[0]])
-            rows = min(size or math.inf, max(1, tokens // (width + self._limit)))
+            rows = min(size or math.inf, self._count_rows(width, tokens))
             batch = order[: int(rows)]
             # A few long prompts get a batch of their own, if that saves the others enough padding.
             cut = find_best_cut([len(prompts[row]) for row in batch])
@@ -141,6 +146,13 @@ class Generator:
                 batch = [at for at in batch if len(prompts[at]) == width]
             yield batch
             del order[: len(batch)]
+
+    def _count_rows(self, width: int, tokens: float) -> float:
+        rows = max(1, tokens // (width + self._limit))
+        if self._widens:  # Only the prompts are read in one pass. An answer just takes its cache.
+            cacheable = cpu_cache.count_rows(self._model.config, width + self._limit)
+            rows = max(rows, min(cacheable, tokens // width))
+        return rows
 
     def _count_cacheable(self) -> float:
         """For how many tokens the keys and values surely fit into half of the free GPU memory.
@@ -174,6 +186,8 @@ class Generator:
         else:
             waste = _PADDING_PER_PASS[self._model.device.type]
             output = prefix.read_rest(inputs, self._run_pass, waste)
+        if self._widens:
+            cpu_cache.grow_in_place(output.get("cache"))
         while True:
             logits = output.logits[: len(rows), -1]
             logits[:, self._given] = -math.inf

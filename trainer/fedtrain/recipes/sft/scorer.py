@@ -200,6 +200,7 @@ class AnswerScorer(Scorer):
             first_token=self.find_first_token(),
             may_fill_gpu=recipe.saves_gpu_time and not is_restricted,
             may_share_prefix=recipe.caches_prompts and not is_restricted,
+            may_widen=not is_restricted,
         )
 
     @functools.cached_property
