@@ -1,7 +1,7 @@
 """Finds the recipe that a file is for, and the labels that it has."""
 
 import itertools
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,7 +15,7 @@ from fedtrain.recipes.data.formats import Layout, get_format
 from fedtrain.recipes.data.labels import UnknownLabel
 from fedtrain.recipes.data.reader import Content
 from fedtrain.recipes.data.record_types import LeftOut, Location, Record, UnusableRecord
-from fedtrain.recipes.splitting import images
+from fedtrain.recipes.splitting import images, tag_check
 from fedtrain.recipes.splitting.readers import (
     ColumnMissingError,
     ContentReader,
@@ -198,6 +198,8 @@ def find_labels(reader: ContentReader, request: SplitRequest, notes: list[str]) 
             raise SplitError("--labels is not for a language model; remove it")
         return reader
     reader = reader.with_options(forces_class_names=not request.labels)
+    if reader.info.has_tags and not request.labels:
+        _check_tags(tag_check.find_wrong_column, reader, (*request.files, *request.test_files))
     found, spellings = _search_labels(reader, request, request.labels)
     labels = request.labels
     if not labels:
@@ -213,7 +215,17 @@ def find_labels(reader: ContentReader, request: SplitRequest, notes: list[str]) 
     notes += spellings.describe(labels, multi_label=found.multi_label)
     reader = reader.with_labels(labels, multi_label=found.multi_label)
     _check_class_labels(reader, request, notes)
+    if reader.info.has_tags:
+        _check_tags(tag_check.find_unusable, reader, request.files)
     return reader
+
+
+def _check_tags(
+    find: Callable[[ContentReader, Path], str | None], reader: ContentReader, names: Iterable[str]
+) -> None:
+    for path in map(Path, names):
+        if problem := find(reader, path):
+            raise SplitError(f"{path.name}: {problem}")
 
 
 def _search_labels(

@@ -138,8 +138,16 @@ def _has_header(rows: Sequence[Sequence[str]], request: SplitRequest) -> bool:
         return True
     columns = zip(*rows, strict=True)
     if labeled := [cells for cells in columns if roles.has_labels(cells[1:])]:
-        return all(cells[0] not in cells[1:] for cells in labeled)
+        is_new = all(cells[0] not in cells[1:] for cells in labeled)
+        return is_new or any(map(_has_title, zip(*rows, strict=True)))
     return not any(map(_NO_NAME.match, rows[0]))
+
+
+def _has_title(cells: Sequence[str]) -> bool:
+    """Whether a single word stands above texts that all have several. A column of labels may have
+    the name of one of them, such as spam."""
+    first, *texts = (len(cell.split()) for cell in cells)
+    return first == 1 and not _NO_NAME.match(cells[0]) and min(texts, default=0) > 1
 
 
 def _name_columns(rows: Sequence[Sequence[str]], request: SplitRequest) -> list[str]:

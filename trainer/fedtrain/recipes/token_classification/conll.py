@@ -70,6 +70,16 @@ class ConllReader:
         _, header, _ = found
         return header is None or header.patient is None
 
+    def list_unnamed_rows(self, path: Path, columns: Columns) -> Iterator[list[str]]:
+        """The cells of each token's line, if the file is CoNLL and has no header."""
+        location = Location(path.name)
+        found = self._find_format(path, columns, location)
+        if found is None or found[1] is not None:
+            return
+        for line in _read_lines(path, found[0], location, private=self.options.private):
+            if not line.startswith("# ") and (cells := self.split_cells(line, None)):
+                yield cells
+
     def split_cells(self, line: str, separator: str | None) -> list[str]:
         cells = split_line(line, separator)
         if line.startswith(" ") and len(cells) == 1 and self.is_tag(cells[0]):

@@ -55,6 +55,9 @@ class TagReader(Reader[TaggerSettings, TaggedText]):
     def has_sentences(self, path: Path) -> bool:
         return self._conll.lacks_person_column(path, Columns(self.options.columns, self.shapes))
 
+    def list_unnamed_rows(self, path: Path) -> Iterator[list[str]]:
+        return self._conll.list_unnamed_rows(path, Columns(self.options.columns, self.shapes))
+
     def flatten(self, record: dict[str, object]) -> dict[str, object]:
         return self._exports.flatten(record)
 

@@ -1,0 +1,105 @@
+"""Refuses a tagged file that `fedtrain init` has evidently misread.
+
+Without a header, the last column of a CoNLL file counts as its tags, but many corpora put a remark,
+an annotator or nested entities there.
+"""
+
+import itertools
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from fedtrain.recipes.data.decoding import recognize_encoding
+from fedtrain.recipes.data.reader import Content
+from fedtrain.recipes.data.record_types import LeftOut
+from fedtrain.recipes.splitting.readers import ContentReader
+from fedtrain.recipes.token_classification.reader import TagReader
+
+_LINES = 100_000
+_TAG = re.compile(r"O|(?P<prefix>[BIESLU])-(?P<kind>\S+)")
+_TAG_SHARE = 0.9
+"""A column with so many tags is one of tags. One of words may have some, such as B-52."""
+_FEW_ENTITIES = 4
+
+
+@dataclass(slots=True)
+class _Column:
+    cells: int = 0
+    tags: int = 0
+    with_equals: int = 0
+    kinds: Counter[str] = field(default_factory=Counter)
+    """How many tokens have a B- or I- tag of each kind."""
+
+    @property
+    def has_entities(self) -> bool:
+        return bool(self.kinds) and self.tags >= _TAG_SHARE * self.cells
+
+
+def find_wrong_column(reader: ContentReader, path: Path) -> str | None:
+    """Why the last column of a CoNLL file without a header cannot be all its tags, and the cure."""
+    if reader.options.encoding is None and (encoding := recognize_encoding(path)):
+        reader = reader.with_options(encoding=encoding)
+    assert isinstance(reader.own, TagReader)
+    rows = itertools.islice(reader.own.list_unnamed_rows(path), _LINES)
+    columns, width = _count_columns(rows)
+    if width < 2:
+        return None
+    last = columns[width]
+    if last.with_equals > last.cells / 2:
+        return (
+            "its last column has attributes such as name=O instead of tags; keep only the token "
+            "and the tag in each line, as in Oslo B-LOC"
+        )
+    for number in range(2, width):
+        other = columns[number]
+        if not other.has_entities:
+            continue
+        header = _suggest_header(width, number)
+        if not last.kinds:
+            return f"column {number} has the B- and I- tags, but the last one is read; {header}"
+        # CoNLL-2003 has a column of chunks too, but their kinds are others.
+        is_nested = not other.kinds.keys().isdisjoint(last.kinds)
+        if is_nested and other.kinds.total() > max(_FEW_ENTITIES, last.kinds.total() / 4):
+            return (
+                f"columns {number} and {width} both have tags of entities, as for nested ones; to "
+                f"learn column {number}, {header}"
+            )
+    return None
+
+
+def find_unusable(reader: ContentReader, path: Path) -> str | None:
+    """The most common cause, if a file has records but none is usable."""
+    causes = Counter[str]()
+    for record in reader.list_records(path, []):
+        found = reader.try_read(record)
+        if isinstance(found, Content):
+            return None
+        if not isinstance(found, LeftOut):
+            causes[found.cause] += 1
+    for cause, count in causes.most_common(1):
+        return f"no record is usable; in {count:,} of them, {cause}"
+    return None
+
+
+def _count_columns(rows: Iterable[Sequence[str]]) -> tuple[dict[int, _Column], int]:
+    """The columns, from 1, of the rows that have the most common width, and that width."""
+    by_width: dict[int, dict[int, _Column]] = defaultdict(lambda: defaultdict(_Column))
+    for cells in rows:
+        for number, cell in enumerate(cells, 1):
+            column, tag = by_width[len(cells)][number], _TAG.fullmatch(cell)
+            column.cells += 1
+            column.tags += tag is not None
+            column.with_equals += "=" in cell
+            if tag and tag["prefix"] in ("B", "I"):
+                column.kinds[tag["kind"]] += 1
+    width = max(by_width, key=lambda one: by_width[one][1].cells, default=0)
+    return by_width[width], width
+
+
+def _suggest_header(width: int, tag: int) -> str:
+    return (
+        f"add a header that names all {width} columns, with `token` above the words and `tag` "
+        f"above column {tag}"
+    )
