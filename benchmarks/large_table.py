@@ -2,13 +2,15 @@
 
     python -m benchmarks.large_table read [--records 20000]
     python -m benchmarks.large_table steps
+    python -m benchmarks.large_table short --file banking77/train.csv
 
 To measure a release, put its folder `trainer` first in PYTHONPATH. All times are CPU times without
-imports. The tokenizer only looks up words, so it is much cheaper than a model's.
+imports. Except for `short`, the tokenizer only looks up words, and so is very cheap.
 """
 
 import argparse
 import contextlib
+import csv
 import itertools
 import json
 import multiprocessing
@@ -21,14 +23,14 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import tokenizers
 from blake3 import blake3
-from transformers import PreTrainedTokenizerFast
+from transformers import AutoTokenizer, PreTrainedTokenizerFast
 
 from fedtrain.contract import VERSION
 from fedtrain.recipes.data import DataOptions, Encoded, Encoder, Split, preparation
@@ -132,6 +134,42 @@ def measure_resuming(folder: Path, records: int) -> str:
     return f"after an interruption at 90%, {share:.0%} are left to tokenize, digest {digest}"
 
 
+def measure_short_rows(folder: Path, source: Path) -> Iterator[str]:
+    """One worker reads Banking77's short texts with a real tokenizer, for each of two recipes."""
+    with source.open(newline="", encoding="utf-8") as file:
+        rows = list(csv.DictReader(file))
+    labels = sorted({row["category"] for row in rows})
+    options = DataOptions(files=("*.csv",), max_length=512, columns={"patient": "mrn"})
+    classifier = LabeledTextEncoder(
+        LabeledTextReader(options, ClassifierSettings.create(labels=labels)),
+        AutoTokenizer.from_pretrained("sentence-transformers/all-MiniLM-L6-v2"),
+    )
+    language_model = ExampleEncoder(
+        ExampleReader(options, SFTSettings.create()),
+        AutoTokenizer.from_pretrained("HuggingFaceTB/SmolLM2-135M-Instruct"),
+    )
+    cases: list[tuple[Encoder[Any, Any], list[str], int]] = [
+        (classifier, ["text", "label"], 60_000),
+        (language_model, ["prompt", "completion"], 10_000),
+    ]
+    for encoder, header, count in cases:
+        (data := folder / header[0]).mkdir()
+        with (data / "table.csv").open("w", newline="", encoding="utf-8") as file:
+            writer = csv.writer(file)
+            writer.writerow(["mrn", *header])
+            for number, row in zip(range(count), itertools.cycle(rows)):
+                writer.writerow([number * 7 % 15013, f"{row['text']} {number}", row["category"]])
+        began = time.process_time()
+        split, _ = preparation.prepare_splits(
+            data, options, encoder, folder / "cache", log=lambda _: None, workers=1
+        )
+        seconds = time.process_time() - began
+        assert split is not None
+        files = sorted(path for stem in split.stems for path in stem.parent.glob("kept.*"))
+        digest = blake3(b"".join(path.read_bytes() for path in files)).hexdigest(8)
+        yield f"{count:,} rows of {' and '.join(header)}: {seconds:.2f} s, token files {digest}"
+
+
 def link_shards(folder: Path, records: int) -> Split:
     """Tokenize one shard. The others, and their entries in the cache, are hard links to it."""
     chance = random.Random(0)
@@ -178,14 +216,18 @@ def run(measure: Callable[[Path, int], str], records: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.large_table", description=__doc__)
-    parser.add_argument("part", choices=["read", "steps"])
+    parser.add_argument("part", choices=["read", "steps", "short"])
     parser.add_argument("--records", type=int, default=20_000, help="in the table")
+    parser.add_argument("--file", type=Path, help="for short: the training file of Banking77")
     options = parser.parse_args()
     os.environ["TOKENIZERS_PARALLELISM"] = "false"  # as with several workers
     if options.part == "read":
         run(measure_reading, options.records // 10)
         run(measure_reading, options.records)
         run(measure_resuming, options.records)
+    elif options.part == "short":
+        with tempfile.TemporaryDirectory() as folder:
+            print("\n".join(measure_short_rows(Path(folder), options.file)))
     else:
         run(measure_steps, 40_000)
         run(measure_steps, 4_000_000)

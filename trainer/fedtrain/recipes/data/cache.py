@@ -12,6 +12,7 @@ import functools
 import itertools
 import os
 import shutil
+from array import array
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -151,14 +152,21 @@ def write_tokens(stem: Path) -> Iterator[Append]:
         files = [stack.enter_context(write_durably(stem.with_suffix(part))) for part in PARTS]
         values, ends, patients, images = files
 
+        written = 0
+
         def append(record: Encoded, person: int) -> None:
+            nonlocal written
             ids, labels = [row.ids for row in record.rows], [row.labels for row in record.rows]
             lengths = list(map(len, ids)) if len(ids) > 1 else []
             described = pack_images(record.images, images)
+            positions = []
             for parts in (ids, labels, [lengths], [record.extra], [described]):
-                values.writelines(np.asarray(part, np.int32).tobytes() for part in parts)
-                ends.write(np.int64(values.tell() // 4).tobytes())
-            patients.write(np.int64(person).tobytes())
+                for part in parts:
+                    if len(part):
+                        written += values.write(np.asarray(part, np.int32).tobytes()) // 4
+                positions.append(written)
+            ends.write(array("q", positions))
+            patients.write(array("q", [person]))
 
         yield append
 

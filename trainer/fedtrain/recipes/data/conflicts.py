@@ -5,6 +5,7 @@ and `labeled.places` says where the record is.
 """
 
 import contextlib
+from array import array
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
@@ -31,7 +32,7 @@ def write_labeled(piece: Path) -> Iterator[Callable[[Encoded, Location], None]]:
 
         def note(record: Encoded, location: Location) -> None:
             hashes = [hash_text(record.key), hash_text("\n".join(record.content))]
-            file.write(np.array(hashes, np.uint64).tobytes())
+            file.write(array("Q", hashes))
             note_place(location)
 
         yield note

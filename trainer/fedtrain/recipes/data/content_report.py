@@ -60,7 +60,8 @@ class ContentReport:
                 self.tokens += len(ids)
                 self.unknown += list(ids).count(unknown)
         if self._reader.label_names:
-            self.labels.used.update(record.labels)
+            for label in record.labels:
+                self.labels.used[label] += 1
             if record.labels or location.file not in self.labels.by_file:
                 self.labels.by_file[location.file] = bool(record.labels)
 

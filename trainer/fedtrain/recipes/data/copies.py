@@ -5,6 +5,7 @@ are compared, so no data file is read again, and memory does not grow with the c
 """
 
 import contextlib
+import functools
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
@@ -21,6 +22,7 @@ MAX_CHECKED = 2**20
 _SUFFIX, _HASH_BYTES, _BLOCK_BYTES = ".texts", 8, 2**18
 
 
+@functools.lru_cache(maxsize=1)  # A labeled record's text is hashed twice in a row.
 def hash_text(text: str) -> int:
     return int.from_bytes(blake3(text.encode(errors="surrogatepass")).digest(_HASH_BYTES))
 

@@ -127,6 +127,8 @@ class Encoder(ABC, Generic[R, Example]):
         example = self.reader.read(values, columns, unread)
         encoded = self.encode(example)
         remarks = self.reader.list_remarks(example, values, columns, unread)
+        if not (remarks.for_log or remarks.for_owner or encoded.owner_remarks):
+            return encoded  # as most are, for which a copy would take a twentieth of the time
         for_log = [*encoded.remarks, *remarks.for_log]
         return replace(encoded, remarks=for_log, owner_remarks=remarks.for_owner)
 

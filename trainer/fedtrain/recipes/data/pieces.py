@@ -44,6 +44,8 @@ _RECORD_BYTES = 32
 """What a record counts for besides its text, so that a piece has a limited number of them."""
 _COMPRESSION = 3
 """About how much larger a text is than its compressed file."""
+_WORKERS_PER_FILE = 8
+"""Each worker parses the whole file, so more of them would add work and save hardly any time."""
 _REPORT_SECONDS = 1.0
 _END_FILE, _TALLY_FILE = "end.json", "tally.pickle"
 
@@ -131,7 +133,8 @@ class Corpus:
             workers = 1
         done, total = self.count_pieces()
         ranks = int(os.environ.get("LOCAL_WORLD_SIZE", "1"))
-        count = max(1, min(workers or count_usable_cpus() // ranks, total - done))
+        most = _WORKERS_PER_FILE * len(self.entries) // ranks
+        count = max(1, min(workers or count_usable_cpus() // ranks, most, total - done))
         rank, world = int(os.environ.get("RANK", "0")), int(os.environ.get("WORLD_SIZE", "1"))
 
         def find_start(worker: int) -> int:

@@ -5,6 +5,7 @@ import itertools
 import json
 import os
 from collections.abc import Callable, Collection, Iterator, Sequence
+from json.encoder import encode_basestring_ascii
 from pathlib import Path
 
 from fedtrain.recipes.data.record_types import Location
@@ -16,7 +17,7 @@ _SUFFIX = ".places"
 def write_places(stem: Path) -> Iterator[Callable[[Location], object]]:
     """Yield a function that notes where the next record of the split `stem` is."""
     with stem.with_suffix(_SUFFIX).open("w", encoding="ascii") as file:
-        yield lambda location: file.write(json.dumps(str(location)) + "\n")
+        yield lambda location: file.write(encode_basestring_ascii(str(location)) + "\n")
         file.flush()
         os.fsync(file.fileno())
 

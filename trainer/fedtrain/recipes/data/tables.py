@@ -100,7 +100,8 @@ def read_rows(
             if whole := keep_whole(cells):
                 yield Record(location.at(number), UnusableRecord("the row is empty"), whole=whole)
             continue
-        if filled == width and sorted(folded := _fold(cells[:filled])) == sorted(titles):
+        may_be_header = filled == width and _fold(cells[:1])[0] in titles
+        if may_be_header and sorted(folded := _fold(cells[:filled])) == sorted(titles):
             if folded == titles:
                 if whole := keep_whole(cells):
                     cause = "the row repeats the header"

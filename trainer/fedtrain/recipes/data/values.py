@@ -8,6 +8,8 @@ from fedtrain.recipes.data.record_types import LeftOut, UnusableRecord
 
 def read_text(value: object, what: str, *, required: bool = True) -> str:
     """Return a value with Unix line ends and composed accents; `what` names it in errors."""
+    if type(value) is str and value.isascii() and value.isprintable() and value.strip():
+        return value  # Most values are such, and need none of the steps below.
     if isinstance(value, LeftOut):
         raise LeftOut(str(value))
     if isinstance(value, UnusableRecord):

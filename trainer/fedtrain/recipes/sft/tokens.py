@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED, DataOptions, Row, remedies
+from fedtrain.recipes.data.backend import encode_text
 from fedtrain.recipes.data.encoding import Tokenizer, describe_tokenizer
 from fedtrain.recipes.data.record_types import MAX_RECORD_CHARACTERS, UnusableRecord
 from fedtrain.recipes.sft.template import ChatTemplate, find_bos
@@ -237,5 +238,7 @@ class ChatTokenizer:
         return ids if ids[: len(self._bos)] == self._bos else self._bos + ids
 
     def _tokenize(self, text: str) -> list[int]:
-        ids: list[int] = self._tokenizer.encode(text, add_special_tokens=False, verbose=False)
+        ids = encode_text(self._tokenizer, text, add_special_tokens=False)
+        if ids is None:
+            ids = self._tokenizer.encode(text, add_special_tokens=False, verbose=False)
         return ids

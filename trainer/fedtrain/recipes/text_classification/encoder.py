@@ -5,6 +5,7 @@ from typing import Any
 
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import Encoded, Encoder, Row
+from fedtrain.recipes.data.backend import encode_text
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.encoding import describe_tokenizer
 from fedtrain.recipes.data.reader import Values
@@ -52,7 +53,9 @@ class LabeledTextEncoder(Encoder[LabeledTextReader, LabeledText]):
     def _tokenize(self, text: str) -> tuple[list[int], bool]:
         """The tokens of a text, and whether it was cut. Raises UnusableRecord."""
         limit, known = self.options.max_length, self.options.vocabulary_size
-        ids: list[int] = self.tokenizer(text, verbose=False)["input_ids"]
+        ids = encode_text(self.tokenizer, text, add_special_tokens=True)
+        if ids is None:
+            ids = self.tokenizer(text, verbose=False)["input_ids"]
         if was_cut := len(ids) > limit:  # The tokenizer keeps its closing special tokens.
             ids = self.tokenizer(text, truncation=True, max_length=limit)["input_ids"][:limit]
         if not ids:
