@@ -41,6 +41,30 @@ def show(training: Training, cluster: SimulatedCluster, after: float = 0) -> act
     return view
 
 
+def test_the_whole_training_is_estimated_from_its_rounds_and_evaluations() -> None:
+    """A round takes 10 minutes, and an evaluation 5."""
+    evaluation = {"by": "Participants", "baselines": ["Initial", "Alone"], "every": 4}
+    cluster = a_cluster(2, rounds=4, evaluation=evaluation, personalization={"fineTune": {}})
+    minutes = {Role.TRAIN: 10, Role.EVALUATE: 5, Role.PERSONALIZE: 20, Role.ALONE: 45}
+    estimates, old = {}, None
+    while not cluster.settle().training.status.terminal:
+        # As in resident pods, an evaluation comes before the next round.
+        role = min((key.role for key in cluster.active_tasks()), key=Role.TRAIN.__eq__)
+        for key in (keys := cluster.active_tasks(role)):
+            cluster.mark_ready(key)
+        status = cluster.settle().training.status.replace(activity=old)
+        training = cluster.training.replace(status=status)
+        old = rule.build(training, list_records(cluster)[-2:], {}, cluster.now)
+        view = show(training.replace(status=status.replace(activity=old)), cluster)
+        estimates[role, status.round] = view.end.partition("all done in about ")[2]
+        cluster.advance_time(minutes=minutes.get(role, 0))
+        for key in keys:
+            cluster.succeed(key, **({"seconds": 60 * minutes[role]} if role in minutes else {}))
+    expected = {(Role.TRAIN, 3): "1h30m", (Role.EVALUATE, 4): "1h10m"}
+    expected |= {(Role.PERSONALIZE, 4): "1h5m", (Role.ALONE, 4): "45m"}
+    assert expected.items() <= estimates.items()
+
+
 def test_a_line_has_the_slowest_participant_and_the_end() -> None:
     cluster = a_cluster(rounds=3).in_round(1)
     view = show(report(cluster, north=60, south=600, east=30), cluster)

@@ -7226,6 +7226,18 @@ spec:
                     type: string
                     description: When the last round is expected to end. The last evaluation, the
                       baseline Alone and fine-tuning come after that.
+                  finishesAt:
+                    format: date-time
+                    type: string
+                    description: When those are expected to have ended too. Starting their pods and
+                      writing spec.output are not counted, nor are evaluations until one has finished.
+                  trainingSeconds:
+                    type: number
+                    description: How long the participants took for the last round's training, without
+                      waits.
+                  evaluationSeconds:
+                    type: number
+                    description: The same for the last evaluation.
                   tasks:
                     description: Up to 20 tasks that are starting or running, those that will take
                       longest first.

@@ -89,5 +89,15 @@ class Activity(StatusModel):
     """When the last round is expected to end. The last evaluation, the baseline Alone and
     fine-tuning come after that."""
 
+    finishes_at: datetime | None = None
+    """When those are expected to have ended too. Starting their pods and writing spec.output are
+    not counted, nor are evaluations until one has finished."""
+
+    training_seconds: float | None = None
+    """How long the participants took for the last round's training, without waits."""
+
+    evaluation_seconds: float | None = None
+    """The same for the last evaluation."""
+
     tasks: Annotated[list[TaskActivity], Field(max_length=MAX_TASKS)] = []
     """Up to 20 tasks that are starting or running, those that will take longest first."""

@@ -81,7 +81,7 @@ class View:
     Attributes:
         work: Its open tasks by role, like `training, 1 of 3 done`.
         waits: All sites that it waits for.
-        end: When its rounds are expected to end.
+        end: When it and its rounds are expected to end.
         rows: Up to `MAX_ROWS` tasks, those with problems and then the slowest first.
         more: The number of other tasks.
         leaders: Who is at the same stage as the first open row.
@@ -153,7 +153,7 @@ def describe(
         position=f"round {status.round}/{spec.rounds}" if is_in_round else "",
         work="; ".join(work) or ("starting" if status.phase == "Pending" else status.phase.lower()),
         waits=_join("; ", *_list_waits(rows, sites)),
-        end=_describe_end(training, now) if is_in_round else "",
+        end=_describe_end(training, now, is_in_round=is_in_round),
         rows=rows[:MAX_ROWS],
         more=len(rows[MAX_ROWS:]),
         leaders=join_first([row.name for row in rows if (row.role, row.stage) in stages], 3),
@@ -243,17 +243,21 @@ def _list_waits(rows: Sequence[Row], sites: Sequence[SiteView]) -> Iterator[str]
         yield f"not connected: {join_first(away, _MAX_NAMES)}"
 
 
-def _describe_end(training: Training, now: datetime | None) -> str:
-    activity, status = training.status.activity, training.status
-    if activity is None or activity.round != status.round:
+def _describe_end(training: Training, now: datetime | None, *, is_in_round: bool) -> str:
+    activity, spec = training.status.activity, training.spec
+    if activity is None or activity.round != training.status.round:
         return ""
+    whole = format_until(activity.finishes_at, now)
+    is_complete = activity.evaluation_seconds is not None or spec.evaluation is None
+    finish = whole and f"all done in about {whole}" + ("" if is_complete else " plus evaluating")
     own, last = format_until(activity.round_ends_at, now), format_until(activity.ends_at, now)
-    if not last:
-        return ""
+    if not is_in_round or not last:
+        return finish
     is_worth_it = own and own != last and (activity.round_seconds or 60) >= 10
-    spec = training.spec
-    later = {"training alone": "Alone" in spec.baselines, "fine-tuning": spec.fine_tune is not None}
     text = f"final round ends in about {last}" + (f", this one in {own}" if is_worth_it else "")
+    if finish and whole != last:
+        return f"{text}; {finish}"
+    later = {"training alone": "Alone" in spec.baselines, "fine-tuning": spec.fine_tune is not None}
     return _join(", then ", text, " and ".join(work for work, follows in later.items() if follows))
 
 

@@ -63,7 +63,10 @@ def build(
         round_end = expected_end.expect_round_end(training.spec, rounds, tasks, seconds, now)
     if round_end is not None:
         end = expected_end.expect_last_end(training.spec, current, seconds, round_end)
-    return Activity.model_construct(
+    old = status.activity or Activity(updated_at=now)
+    trainings = (rnd.status.participants for rnd in rounds)
+    evaluations = (rnd.status.evaluation for rnd in rounds)
+    built = Activity.model_construct(
         updated_at=now,
         summary=summarize(tasks[0]) if tasks else "",
         left="" if end is None else format_left((end - now).total_seconds()),
@@ -71,8 +74,15 @@ def build(
         round_seconds=seconds,
         round_ends_at=round_end and truncate_time(round_end),
         ends_at=end and truncate_time(end),
+        training_seconds=expected_end.measure_latest(old.training_seconds, trainings),
+        evaluation_seconds=expected_end.measure_latest(old.evaluation_seconds, evaluations),
         tasks=tasks,
     )
+    if status.phase == "Blocked" or status.output is not None:
+        return built
+    finish = expected_end.expect_finish(training.spec, current, built)
+    # An end that has come says nothing, and would change with every refresh.
+    return built.replace(finishes_at=truncate_time(finish)) if finish and finish > now else built
 
 
 def merge(

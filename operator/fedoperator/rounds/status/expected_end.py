@@ -1,15 +1,16 @@
 """Estimates when a round will end, and the training after it."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 
 from fedoperator.api.activity import Activity, TaskActivity
 from fedoperator.api.base import parse_duration
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.round_status import RoundStatus
+from fedoperator.api.task_status import TaskStatus, any_open
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds.participants import extra_time
-from fedtrain.contract import Role, Stage
+from fedtrain.contract import Role, Stage, count_alone_rounds
 
 USUAL_WAIT = timedelta(minutes=1)
 """A longer wait for a task's pods, such as for a consent or a node, is not expected to recur."""
@@ -75,6 +76,59 @@ def expect_last_end(
     each = average if average and is_settled else _measure_work(current.status, round_end)
     later = max(0, spec.rounds - current.spec.round) * each
     return round_end + timedelta(seconds=min(later, _LONGEST))
+
+
+def measure_latest(known: float | None, groups: Iterable[Sequence[TaskStatus]]) -> float | None:
+    """The seconds of the last finished group of tasks, or else the `known` ones of an earlier."""
+    for tasks in groups:
+        timed = [
+            (task.started_at, task.seconds) for task in tasks if task.started_at and task.seconds
+        ]
+        if timed and not any_open(tasks):
+            first = min(start for start, _ in timed)
+            span = max((start - first).total_seconds() + seconds for start, seconds in timed)
+            # Tasks may take turns, but a longer wait is not expected to recur.
+            known = round(min(span, sum(seconds for _, seconds in timed), _LONGEST), 3)
+    return known
+
+
+def expect_finish(spec: TrainingSpec, last: FederatedRound, known: Activity) -> datetime | None:
+    """When the last evaluation, the fine-tuning and the baseline Alone end, one after the other."""
+    status, training = last.status, known.training_seconds or known.round_seconds
+    is_final = last.spec.round >= spec.rounds or status.personalization or status.alone
+    has_ended = status.phase == "Published" and is_final
+    end = known.updated_at if has_ended else known.ends_at
+    if end is None or training is None:
+        return None
+    evaluation = known.evaluation_seconds or 0.0
+    phases: list[tuple[Role, Sequence[TaskStatus], float]] = []
+    if spec.evaluation is not None:
+        phases.append((Role.EVALUATE, status.evaluation, evaluation))
+    if spec.fine_tune is not None:  # It evaluates before and after. A script's is one more round.
+        seconds = (spec.fine_tune_rounds or 1) * training + 2 * evaluation
+        phases.append((Role.PERSONALIZE, status.personalization, seconds))
+    if "Alone" in spec.baselines:
+        number = last.spec.round if has_ended else spec.rounds
+        count = count_alone_rounds(number, shares_noise=spec.shares_noise)
+        phases.append((Role.ALONE, status.alone, count * training + evaluation))
+    for role, tasks, seconds in phases:
+        if not (has_ended and tasks):
+            end += timedelta(seconds=min(seconds, _LONGEST))
+        elif any_open(tasks):
+            end = max(end, _expect_phase_end(role, tasks, min(seconds, _LONGEST), known))
+    return end
+
+
+def _expect_phase_end(
+    role: Role, tasks: Sequence[TaskStatus], seconds: float, known: Activity
+) -> datetime:
+    """From the progress of the tasks if all are training, and else from the usual `seconds`."""
+    training = (one for one in known.tasks if one.role == role and one.stage == Stage.TRAINING)
+    ends = [one.ends_at for one in training if one.ends_at is not None]
+    if len(ends) == sum(task.is_open for task in tasks):
+        return max(ends) + timedelta(seconds=known.evaluation_seconds or 0.0)
+    starts = [task.started_at for task in tasks if task.started_at is not None]
+    return min(starts, default=known.updated_at) + timedelta(seconds=seconds)
 
 
 def _measure_work(status: RoundStatus, end: datetime) -> float:
