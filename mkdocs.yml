@@ -51,7 +51,7 @@ markdown_extensions:
 - pymdownx.tabbed: {alternate_style: true}
 
 not_in_nav: |
-  /examples/
+  /examples/*/
   /devcluster/
 
 validation:
@@ -73,6 +73,7 @@ nav:
     - How a round works: explanation/round.md
     - Limits: explanation/limits.md
     - Comparison: explanation/comparison.md
+  - Examples: examples/README.md
 - Train:
   - Without code:
     - Tune the recipe: how-to/recipe.md

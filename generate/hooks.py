@@ -18,6 +18,7 @@ ELSEWHERE = (
     "SECURITY.md",
     "charts/fedtrain/README.md",
     "devcluster/README.md",
+    "examples/README.md",
 )
 NOT_SEARCHED = (
     *("CHANGELOG.md", "SECURITY.md", "releases/"),

@@ -85,6 +85,11 @@ def test_a_page_is_listed_under_its_heading() -> None:
         assert re.findall(r"^# (.*)$", without_code(page), re.M) == [name], path
 
 
+def test_the_table_of_examples_has_every_folder() -> None:
+    listed = re.findall(r"^\| \[.+?\]\((\d.+?)\)", (ROOT / "examples/README.md").read_text(), re.M)
+    assert listed == sorted(page.parent.name for page in ROOT.glob("examples/*/README.md"))
+
+
 def test_the_readme_stays_short() -> None:
     assert len((ROOT / "README.md").read_text().split()) <= 1000
 

@@ -1,5 +1,6 @@
 """The digits example learns, and gives the same result in a second run and with more processes."""
 
+import gzip
 import json
 import runpy
 import sys
@@ -8,11 +9,12 @@ from typing import Any
 
 import numpy as np
 import pytest
+import yaml
 
 from devcluster.ports import free_ports
 from fedtrain.contract import ROOT_ENV, TASK_ENV, ModelRef, ParticipantTask, encode_task
 from fedtrain.files.tensorfile import TensorFile, TensorWriter
-from tests.support.docs import find_script_warnings, forbid_script_warnings
+from tests.support.docs import blocks, find_script_warnings, forbid_script_warnings, run
 from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
@@ -120,6 +122,38 @@ def test_three_of_five_learn_the_digits_together(
     for number, parts in enumerate(([2, 3, 4], [0, 1, 2], [0, 1, 3], [0, 1, 2]), start=1):
         federation.round(number, parts)
     assert federation.accuracy(4) > 0.93
+
+
+def write_idx(path: Path, values: np.ndarray) -> None:
+    data = bytes([0, 0, 8, values.ndim]) + np.array(values.shape, ">u4").tobytes()
+    data += values.astype(np.uint8).tobytes()
+    path.write_bytes(gzip.compress(data) if path.suffix == ".gz" else data)
+
+
+@for_release
+def test_the_readmes_line_trains_on_idx_files(tmp_path: Path) -> None:
+    """Each digit is a bright row of its own. Two hospitals are enough to show where a flag goes."""
+    (tmp_path / "mnist").mkdir()
+    for kind, count, suffix in (("train", 300, ".gz"), ("t10k", 20, "")):
+        labels, images = np.arange(count) % 10, np.zeros((count, 28, 28))
+        images[np.arange(count), 4 + 2 * labels] = 255
+        write_idx(tmp_path / f"mnist/{kind}-images-idx3-ubyte{suffix}", images)
+        write_idx(tmp_path / f"mnist/{kind}-labels-idx1-ubyte{suffix}", labels)
+    (tmp_path / "train.py").write_text(TRAIN.read_text())
+    manifest = yaml.safe_load(TRAIN.with_name("federation.yaml").read_text())
+    spec = manifest["spec"]
+    ((_, line),) = blocks(TRAIN.with_name("README.md"), "yaml")
+    spec["trainer"] |= yaml.safe_load(line)
+    spec |= {"rounds": 2, "selection": {}, "participants": spec["participants"][:2]}
+    spec["parameters"] |= {"batch": 8, "lr": 0.02}
+    (tmp_path / "federation.yaml").write_text(yaml.safe_dump(manifest))
+
+    run("fedtrain run federation.yaml --out out", tmp_path)
+
+    status = yaml.safe_load((tmp_path / "out/status.yaml").read_text())
+    assert status["metrics"]["accuracy"] > 0.9
+    record = yaml.safe_load((tmp_path / "out/rounds/digits-00002.yaml").read_text())
+    assert [one["samples"] for one in record["status"]["participants"]] == [33, 67]
 
 
 def test_parts_differ_in_size_and_share_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
