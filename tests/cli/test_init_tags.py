@@ -36,10 +36,32 @@ def with_nested(number, at, word, tag):
         (with_annotator, "column 3 has the B- and I- tags"),
         (with_nested, "columns 2 and 3 both have tags"),
         (lambda _, at, word, tag: f"{at}\t{word}\tNOUN\tname={tag}", "attributes such as name=O"),
+        (lambda _, at, word, tag: f"{word} {f'name={tag}' if at == 1 else '_'}", "attributes"),
+        (lambda _, at, word, tag: f"{word} {tag if at == 1 else '_'} reader1", "column 2 has"),
+        (
+            lambda n, at, word, tag: f"{word} {tag if at == 1 else 'O'} {'O' if n else 'B-part'}",
+            "columns 2 and 3 both have tags",
+        ),
     ],
 )
 def test_a_last_column_that_lacks_the_tags_is_refused(init, format_line, cause):
     assert cause in init(write_conll(format_line), code=1)
+
+
+@pytest.mark.parametrize("name", ["news.tsv", "news.txt"])
+@pytest.mark.parametrize(
+    ("line", "cause"), [("{}\t{}\tNN", "column 2 has"), ("{}\tname={}", "attributes")]
+)
+def test_other_extensions_get_the_same_cause(init, name, line, cause):
+    Path(write_conll(lambda _, at, word, tag: line.format(word, tag))).rename(name)
+    assert cause in init(name, code=1)
+
+
+def test_a_table_with_equations_is_not_taken_for_tags(init):
+    rows = (f"Solve {n} + x\t{'B-side' if n % 2 else '-'}\tx={n % 2}" for n in range(40))
+    Path("sums.tsv").write_text("\n".join(["text\tnote\tlabel", *rows]))
+    init("sums.tsv")
+    assert read_spec()["recipe"]["labels"] == ["x=0", "x=1"]
 
 
 @pytest.mark.parametrize(
@@ -50,9 +72,14 @@ def test_a_last_column_that_lacks_the_tags_is_refused(init, format_line, cause):
         (lambda _, at, word, tag: f"{word} NNP {'O' if at == 2 else 'B-NP'} {tag}", {}),
         (lambda _, at, word, tag: f"{word} {tag}", {"tagged": True}),
         (lambda _, at, word, tag: f"{word} NNP {tag.removeprefix('B-')}", {}),
+        (lambda _, at, word, tag: f"{word} NNP B-NP {tag.removeprefix('B-')}", {}),
+        (lambda _, at, word, tag: f"{word} B-NN {tag.replace('B-', 'S-')}", {}),
         (lambda n, at, word, tag: word if n % 3 == 0 and at == 2 else f"{word} {tag}", {}),
     ],
-    ids=["a header", "nested with a header", "CoNLL-2003", "fully tagged", "IO", "partly damaged"],
+    ids=[
+        *("a header", "nested with a header", "CoNLL-2003", "fully tagged", "IO"),
+        *("chunks and IO", "parts of speech with prefixes", "partly damaged"),
+    ],
 )
 def test_other_layouts_still_work(init, format_line, options):
     init(write_conll(format_line, **options))

@@ -80,8 +80,11 @@ def choose_reader(request: SplitRequest, options: DataOptions) -> ContentReader:
         _check_label_column(open_classifier(options), path)
     if roles:
         return open_classifier(options)
+    may_be_conll = get_format(path).may_be_conll
+    if may_be_conll and tag_check.has_tagged_lines(tagging, path):
+        _check_tags(tag_check.find_wrong_column, tagging, request.files[:1])
     missing = []
-    last = [] if get_format(path).may_be_conll else [tagging]
+    last = [] if may_be_conll else [tagging]
     for reader in (open_classifier(options), open_generator(options), *last):
         try:
             reader.check_columns(path, SAMPLE)

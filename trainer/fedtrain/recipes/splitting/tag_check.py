@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from fedtrain.errors import DataError
 from fedtrain.recipes.data.decoding import recognize_encoding
 from fedtrain.recipes.data.reader import Content
 from fedtrain.recipes.data.record_types import LeftOut
@@ -18,7 +19,11 @@ from fedtrain.recipes.splitting.readers import ContentReader
 from fedtrain.recipes.token_classification.reader import TagReader
 
 _LINES = 100_000
-_TAG = re.compile(r"O|(?P<prefix>[BIESLU])-(?P<kind>\S+)")
+_SAMPLE = 1000
+_TAG = re.compile(r"[O_-]|[BIESLU][-_](?P<kind>\S+)", re.IGNORECASE)
+_PLAIN_TAG = re.compile(r"(\w+=)?(O|[BI]-\S+)")
+_NOUN_CHUNKS = ("NP", "NC")
+"""CoNLL-2003 has a column of chunks beside its entities, in English and in German."""
 _TAG_SHARE = 0.9
 """A column with so many tags is one of tags. One of words may have some, such as B-52."""
 _FEW_ENTITIES = 4
@@ -30,24 +35,31 @@ class _Column:
     tags: int = 0
     with_equals: int = 0
     kinds: Counter[str] = field(default_factory=Counter)
-    """How many tokens have a B- or I- tag of each kind."""
+    """How many tokens have a tag of each kind."""
 
     @property
     def has_entities(self) -> bool:
-        return bool(self.kinds) and self.tags >= _TAG_SHARE * self.cells
+        has_tags = bool(self.kinds) and self.tags >= _TAG_SHARE * self.cells
+        return has_tags and self.kinds.keys().isdisjoint(_NOUN_CHUNKS)
+
+
+def has_tagged_lines(reader: ContentReader, path: Path) -> bool:
+    """Whether nearly every line has a tag in some column, unlike the rows of a table."""
+    try:
+        rows = list(itertools.islice(_list_rows(reader, path), _SAMPLE))
+    except DataError:
+        return False  # The reader that is chosen instead reports what is wrong with the file.
+    tagged = sum(any(map(_PLAIN_TAG.fullmatch, cells[1:])) for cells in rows)
+    return tagged > _TAG_SHARE * len(rows)
 
 
 def find_wrong_column(reader: ContentReader, path: Path) -> str | None:
     """Why the last column of a CoNLL file without a header cannot be all its tags, and the cure."""
-    if reader.options.encoding is None and (encoding := recognize_encoding(path)):
-        reader = reader.with_options(encoding=encoding)
-    assert isinstance(reader.own, TagReader)
-    rows = itertools.islice(reader.own.list_unnamed_rows(path), _LINES)
-    columns, width = _count_columns(rows)
+    columns, width = _count_columns(_list_rows(reader, path))
     if width < 2:
         return None
     last = columns[width]
-    if last.with_equals > last.cells / 2:
+    if last.with_equals > max(_FEW_ENTITIES, last.kinds.total()):
         return (
             "its last column has attributes such as name=O instead of tags; keep only the token "
             "and the tag in each line, as in Oslo B-LOC"
@@ -59,14 +71,22 @@ def find_wrong_column(reader: ContentReader, path: Path) -> str | None:
         header = _suggest_header(width, number)
         if not last.kinds:
             return f"column {number} has the B- and I- tags, but the last one is read; {header}"
-        # CoNLL-2003 has a column of chunks too, but their kinds are others.
-        is_nested = not other.kinds.keys().isdisjoint(last.kinds)
-        if is_nested and other.kinds.total() > max(_FEW_ENTITIES, last.kinds.total() / 4):
+        if _is_outer_layer(other, last):
             return (
                 f"columns {number} and {width} both have tags of entities, as for nested ones; to "
                 f"learn column {number}, {header}"
             )
     return None
+
+
+def _is_outer_layer(other: _Column, last: _Column) -> bool:
+    """Whether reading only the `last` column would lose many entities."""
+    count, read = other.kinds.total(), last.kinds.total()
+    if count <= _FEW_ENTITIES:
+        return False
+    if other.kinds.keys().isdisjoint(last.kinds):  # Parts of speech would cover most tokens.
+        return 4 * read < count < other.cells / 2
+    return count > read / 4
 
 
 def find_unusable(reader: ContentReader, path: Path) -> str | None:
@@ -83,6 +103,13 @@ def find_unusable(reader: ContentReader, path: Path) -> str | None:
     return None
 
 
+def _list_rows(reader: ContentReader, path: Path) -> Iterable[Sequence[str]]:
+    if reader.options.encoding is None and (encoding := recognize_encoding(path)):
+        reader = reader.with_options(encoding=encoding)
+    assert isinstance(reader.own, TagReader)
+    return itertools.islice(reader.own.list_unnamed_rows(path), _LINES)
+
+
 def _count_columns(rows: Iterable[Sequence[str]]) -> tuple[dict[int, _Column], int]:
     """The columns, from 1, of the rows that have the most common width, and that width."""
     by_width: dict[int, dict[int, _Column]] = defaultdict(lambda: defaultdict(_Column))
@@ -92,7 +119,7 @@ def _count_columns(rows: Iterable[Sequence[str]]) -> tuple[dict[int, _Column], i
             column.cells += 1
             column.tags += tag is not None
             column.with_equals += "=" in cell
-            if tag and tag["prefix"] in ("B", "I"):
+            if tag and tag["kind"]:
                 column.kinds[tag["kind"]] += 1
     width = max(by_width, key=lambda one: by_width[one][1].cells, default=0)
     return by_width[width], width
@@ -100,6 +127,6 @@ def _count_columns(rows: Iterable[Sequence[str]]) -> tuple[dict[int, _Column], i
 
 def _suggest_header(width: int, tag: int) -> str:
     return (
-        f"add a header that names all {width} columns, with `token` above the words and `tag` "
-        f"above column {tag}"
+        f"add a first line to the file that names all {width} columns, with `token` above the "
+        f"words and `tag` above column {tag}"
     )
