@@ -4468,7 +4468,9 @@ spec:
                     format: date-time
                     type: string
                     description: When those are expected to have ended too. Starting their pods and
-                      writing spec.output are not counted, nor are evaluations until one has finished.
+                      writing spec.output are not counted, nor are evaluations with a privacy budget
+                      or until one has finished. Not set while their tasks wait or are long overdue,
+                      and with shared noise if Alone or fine-tuning follows.
                   trainingSeconds:
                     type: number
                     description: How long the participants took for the last round's training, without

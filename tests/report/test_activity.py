@@ -41,28 +41,70 @@ def show(training: Training, cluster: SimulatedCluster, after: float = 0) -> act
     return view
 
 
-def test_the_whole_training_is_estimated_from_its_rounds_and_evaluations() -> None:
-    """A round takes 10 minutes, and an evaluation 5."""
-    evaluation = {"by": "Participants", "baselines": ["Initial", "Alone"], "every": 4}
-    cluster = a_cluster(2, rounds=4, evaluation=evaluation, personalization={"fineTune": {}})
-    minutes = {Role.TRAIN: 10, Role.EVALUATE: 5, Role.PERSONALIZE: 20, Role.ALONE: 45}
-    estimates, old = {}, None
-    while not cluster.settle().training.status.terminal:
-        # As in resident pods, an evaluation comes before the next round.
-        role = min((key.role for key in cluster.active_tasks()), key=Role.TRAIN.__eq__)
-        for key in (keys := cluster.active_tasks(role)):
-            cluster.mark_ready(key)
-        status = cluster.settle().training.status.replace(activity=old)
+MINUTES = {Role.TRAIN: 10, Role.EVALUATE: 5, Role.PERSONALIZE: 20, Role.ALONE: 45}
+
+
+class TimedTraining:
+    """Four rounds, a fine-tuning and the baseline Alone, whose tasks take `MINUTES`."""
+
+    def __init__(self) -> None:
+        evaluation = {"by": "Participants", "baselines": ["Initial", "Alone"], "every": 4}
+        fields = {"evaluation": evaluation, "personalization": {"fineTune": {}}}
+        self.cluster, self.known, self.estimates = a_cluster(2, rounds=4, **fields), None, {}
+
+    def estimate(self) -> str:
+        cluster = self.cluster.settle()
+        status = cluster.training.status.replace(activity=self.known)
         training = cluster.training.replace(status=status)
-        old = rule.build(training, list_records(cluster)[-2:], {}, cluster.now)
-        view = show(training.replace(status=status.replace(activity=old)), cluster)
-        estimates[role, status.round] = view.end.partition("all done in about ")[2]
-        cluster.advance_time(minutes=minutes.get(role, 0))
-        for key in keys:
-            cluster.succeed(key, **({"seconds": 60 * minutes[role]} if role in minutes else {}))
+        self.known = rule.build(training, list_records(cluster)[-2:], {}, cluster.now)
+        view = show(training.replace(status=status.replace(activity=self.known)), cluster)
+        return view.end.partition("all done in about ")[2]
+
+    def run_until(self, stop: Role | None) -> list:
+        """Return the tasks of that role, before they start."""
+        cluster = self.cluster
+        while not cluster.settle().training.status.terminal:
+            # As in resident pods, an evaluation comes before the next round.
+            role = min((key.role for key in cluster.active_tasks()), key=Role.TRAIN.__eq__)
+            keys = cluster.active_tasks(role)
+            if role == stop:
+                return keys
+            for key in keys:
+                cluster.mark_ready(key)
+            self.estimates[role, cluster.settle().training.status.round] = self.estimate()
+            cluster.advance_time(minutes=MINUTES.get(role, 0))
+            for key in keys:
+                cluster.succeed(key, **({"seconds": 60 * MINUTES[role]} if role in MINUTES else {}))
+        return []
+
+
+def test_the_whole_training_is_estimated_from_its_rounds_and_evaluations() -> None:
+    timed = TimedTraining()
+    timed.run_until(None)
     expected = {(Role.TRAIN, 3): "1h30m", (Role.EVALUATE, 4): "1h10m"}
     expected |= {(Role.PERSONALIZE, 4): "1h5m", (Role.ALONE, 4): "45m"}
-    assert expected.items() <= estimates.items()
+    assert expected.items() <= timed.estimates.items()
+
+
+def test_a_phase_that_waits_or_is_long_overdue_has_no_estimate() -> None:
+    timed = TimedTraining()
+    keys = timed.run_until(Role.PERSONALIZE)
+    assert timed.estimate() == ""
+    for key in keys:
+        timed.cluster.mark_ready(key)
+    assert timed.estimate() == "1h5m"
+    timed.cluster.advance_time(minutes=41)
+    assert timed.estimate() == ""
+
+
+def test_a_task_that_starts_late_takes_as_long_as_the_one_before_it() -> None:
+    timed = TimedTraining()
+    first, second = timed.run_until(Role.ALONE)
+    timed.cluster.mark_ready(first)
+    timed.cluster.settle().advance_time(minutes=40)
+    timed.cluster.succeed(first, seconds=2400)
+    timed.cluster.mark_ready(second)
+    assert timed.estimate() == "40m"
 
 
 def test_a_line_has_the_slowest_participant_and_the_end() -> None:

@@ -91,7 +91,8 @@ class Activity(StatusModel):
 
     finishes_at: datetime | None = None
     """When those are expected to have ended too. Starting their pods and writing spec.output are
-    not counted, nor are evaluations until one has finished."""
+    not counted, nor are evaluations with a privacy budget or until one has finished. Not set while
+    their tasks wait or are long overdue, and with shared noise if Alone or fine-tuning follows."""
 
     training_seconds: float | None = None
     """How long the participants took for the last round's training, without waits."""

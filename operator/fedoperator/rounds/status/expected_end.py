@@ -10,7 +10,7 @@ from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import TaskStatus, any_open
 from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds.participants import extra_time
-from fedtrain.contract import Role, Stage, count_alone_rounds
+from fedtrain.contract import Role, Stage
 
 USUAL_WAIT = timedelta(minutes=1)
 """A longer wait for a task's pods, such as for a consent or a node, is not expected to recur."""
@@ -100,6 +100,8 @@ def expect_finish(spec: TrainingSpec, last: FederatedRound, known: Activity) -> 
     end = known.updated_at if has_ended else known.ends_at
     if end is None or training is None:
         return None
+    if spec.shares_noise and (spec.fine_tune is not None or "Alone" in spec.baselines):
+        return None  # Its rounds are single steps, which say little about those phases.
     evaluation = known.evaluation_seconds or 0.0
     phases: list[tuple[Role, Sequence[TaskStatus], float]] = []
     if spec.evaluation is not None:
@@ -108,27 +110,37 @@ def expect_finish(spec: TrainingSpec, last: FederatedRound, known: Activity) -> 
         seconds = (spec.fine_tune_rounds or 1) * training + 2 * evaluation
         phases.append((Role.PERSONALIZE, status.personalization, seconds))
     if "Alone" in spec.baselines:
-        number = last.spec.round if has_ended else spec.rounds
-        count = count_alone_rounds(number, shares_noise=spec.shares_noise)
+        count = last.spec.round if has_ended else spec.rounds
         phases.append((Role.ALONE, status.alone, count * training + evaluation))
     for role, tasks, seconds in phases:
         if not (has_ended and tasks):
             end += timedelta(seconds=min(seconds, _LONGEST))
         elif any_open(tasks):
-            end = max(end, _expect_phase_end(role, tasks, min(seconds, _LONGEST), known))
+            if not (own := _expect_phase_end(role, tasks, min(seconds, _LONGEST), known)):
+                return None
+            end = max(end, own)
     return end
 
 
 def _expect_phase_end(
     role: Role, tasks: Sequence[TaskStatus], seconds: float, known: Activity
-) -> datetime:
-    """From the progress of the tasks if all are training, and else from the usual `seconds`."""
+) -> datetime | None:
+    """From the progress of the tasks if all are training, and else from the usual `seconds`.
+
+    Nothing is known while all open tasks wait, or once the phase is long overdue.
+    """
     training = (one for one in known.tasks if one.role == role and one.stage == Stage.TRAINING)
     ends = [one.ends_at for one in training if one.ends_at is not None]
     if len(ends) == sum(task.is_open for task in tasks):
         return max(ends) + timedelta(seconds=known.evaluation_seconds or 0.0)
-    starts = [task.started_at for task in tasks if task.started_at is not None]
-    return min(starts, default=known.updated_at) + timedelta(seconds=seconds)
+    running = [task.started_at for task in tasks if task.state == "Running" and task.started_at]
+    if not running:
+        return None
+    usual = timedelta(seconds=seconds)
+    first = min(task.started_at for task in tasks if task.started_at)
+    longest = min(max(task.seconds or 0.0 for task in tasks), _LONGEST)
+    end = max(first + usual, max(running) + timedelta(seconds=longest))
+    return None if known.updated_at - end > max(usual, USUAL_WAIT) else end
 
 
 def _measure_work(status: RoundStatus, end: datetime) -> float:
