@@ -2,14 +2,7 @@
 
 from devcluster import packages, shell
 
-DEBIAN_PACKAGES = {
-    "cc": "gcc",
-    "ip": "iproute2",
-    "nginx": "nginx-light",
-    "nsenter": "util-linux",
-    "openssl": "openssl",
-    "unshare": "util-linux",
-}
+DEBIAN_PACKAGES = {"ip": "iproute2", "nginx": "nginx-light", "openssl": "openssl"}
 
 
 def require(*programs: str) -> None:

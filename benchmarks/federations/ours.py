@@ -14,9 +14,6 @@ import yaml
 from benchmarks.federations import environments, watching
 from benchmarks.federations.tasks import Marks, Measured, Task, measured
 from fedoperator.api.training import TrainingSpec
-from fedtrain.identity.credentials import ParticipantIdentity, write_identity
-from fedtrain.identity.keys import SecretKey
-from fedtrain.identity.roster import Roster
 
 HERE = Path(__file__).parent
 
@@ -60,29 +57,11 @@ def training(task: Task, pods: str) -> dict[str, Any]:
     }
 
 
-def seal(spec: dict[str, Any], folder: Path) -> list[str]:
-    """Add secure aggregation to `spec`, with new identities in `folder`. Returns the options with
-    which `fedtrain run` finds them."""
-    keys = [SecretKey.generate(party["name"]) for party in spec["participants"]]
-    holders = [key.name for key in keys[:2]]
-    roster = Roster.from_keys((key.public for key in keys), holders, spec["quorum"]["minimum"])
-    options = []
-    for party, key in zip(spec["participants"], keys, strict=True):
-        party |= {"identity": {"secretName": key.name}, "scratch": {"claimName": key.name}}
-        write_identity(ParticipantIdentity(key, roster), folder / key.name)
-        options += ["--secret", f"{key.name}={folder / key.name}"]
-    spec["privacy"] = {"roster": roster.fingerprint, "keyHolders": holders}
-    spec |= {"strategy": {"normBound": 1.0}, "weight": {"by": "Uniform"}}
-    return options
-
-
 def run(task: Task, folder: Path, pods: str) -> Measured:
     """Run a benchmark task in fedtrain; `total` is the seconds that `fedtrain run` takes."""
     (folder / "script.py").write_text((HERE / "script.py").read_text())
     command = [sys.executable, "-m", "fedoperator.cli", "run", "federation.yaml", "--out", "out"]
     document = training(task, pods)
-    if task.sealed:
-        command += seal(document["spec"], folder / "identities")
     (folder / "federation.yaml").write_text(json.dumps(document))
     # let all invited participants train at once, as Flower and FLARE do, beside one evaluation
     jobs = ["--jobs", str(task.invited + 1)]

@@ -12,7 +12,7 @@ class Task:
 
     kind: the model that participants train: empty, large or digits. framework: torch or numpy.
     only: run the task only on systems whose names end with this text; other systems would take
-    hours. sealed: use secure aggregation with two key holders, which only `ours` supports.
+    hours.
     """
 
     name: str
@@ -23,7 +23,6 @@ class Task:
     rounds: int
     limit: float = 600.0
     only: str = ""
-    sealed: bool = False
 
     @property
     def environment(self) -> dict[str, str]:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import rounds, sealing
+from benchmarks import rounds
 from benchmarks.federations import environments, ours
 from benchmarks.federations.tasks import TASKS, Marks, Measured
 from fedoperator.api.validation import validate
@@ -52,13 +52,6 @@ def test_records_say_the_same_as_stamps(marks: Marks) -> None:
 @pytest.mark.parametrize("task", TASKS, ids=lambda task: task.name)
 def test_its_trainings_are_valid(task, pods: str) -> None:
     assert validate.check_training(None, ours.training(task, pods)) == []
-
-
-def test_its_sealed_training_is_valid(tmp_path: Path) -> None:
-    document = ours.training(sealing.EMPTY, "Resident")
-    ours.seal(document["spec"], tmp_path)
-    assert document["spec"]["privacy"]["keyHolders"] == ["p0", "p1"]
-    assert validate.check_training(None, document) == []
 
 
 def test_the_table_compares_with_ours_and_names_what_failed() -> None:
