@@ -4468,16 +4468,16 @@ spec:
                     format: date-time
                     type: string
                     description: When those are expected to have ended too. Starting their pods and
-                      writing spec.output are not counted, nor are evaluations with a privacy budget
-                      or until one has finished. Not set while their tasks wait or are long overdue,
-                      and with shared noise if Alone or fine-tuning follows.
+                      writing spec.output are not counted, nor are evaluations until one has finished.
+                      Not set while their tasks wait or are long overdue, and with shared noise if
+                      Alone or fine-tuning follows.
                   trainingSeconds:
                     type: number
                     description: How long the participants took for the last round's training, without
                       waits.
                   evaluationSeconds:
                     type: number
-                    description: The same for the last evaluation.
+                    description: How long the last evaluation took.
                   tasks:
                     description: Up to 20 tasks that are starting or running, those that will take
                       longest first.

@@ -74,7 +74,7 @@ class TimedTraining:
             self.estimates[role, cluster.settle().training.status.round] = self.estimate()
             cluster.advance_time(minutes=MINUTES.get(role, 0))
             for key in keys:
-                cluster.succeed(key, **({"seconds": 60 * MINUTES[role]} if role in MINUTES else {}))
+                cluster.succeed(key, **({"seconds": 600} if role == Role.TRAIN else {}))
         return []
 
 
@@ -97,14 +97,14 @@ def test_a_phase_that_waits_or_is_long_overdue_has_no_estimate() -> None:
     assert timed.estimate() == ""
 
 
-def test_a_task_that_starts_late_takes_as_long_as_the_one_before_it() -> None:
+def test_a_task_that_starts_late_gets_its_whole_time() -> None:
     timed = TimedTraining()
     first, second = timed.run_until(Role.ALONE)
     timed.cluster.mark_ready(first)
     timed.cluster.settle().advance_time(minutes=40)
-    timed.cluster.succeed(first, seconds=2400)
+    timed.cluster.succeed(first)
     timed.cluster.mark_ready(second)
-    assert timed.estimate() == "40m"
+    assert timed.estimate() == "45m"
 
 
 def test_a_line_has_the_slowest_participant_and_the_end() -> None:

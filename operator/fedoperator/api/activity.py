@@ -91,14 +91,14 @@ class Activity(StatusModel):
 
     finishes_at: datetime | None = None
     """When those are expected to have ended too. Starting their pods and writing spec.output are
-    not counted, nor are evaluations with a privacy budget or until one has finished. Not set while
+    not counted, nor are evaluations until one has finished. Not set while
     their tasks wait or are long overdue, and with shared noise if Alone or fine-tuning follows."""
 
     training_seconds: float | None = None
     """How long the participants took for the last round's training, without waits."""
 
     evaluation_seconds: float | None = None
-    """The same for the last evaluation."""
+    """How long the last evaluation took."""
 
     tasks: Annotated[list[TaskActivity], Field(max_length=MAX_TASKS)] = []
     """Up to 20 tasks that are starting or running, those that will take longest first."""

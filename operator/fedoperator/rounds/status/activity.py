@@ -64,8 +64,6 @@ def build(
     if round_end is not None:
         end = expected_end.expect_last_end(training.spec, current, seconds, round_end)
     old = status.activity or Activity(updated_at=now)
-    trainings = (rnd.status.participants for rnd in rounds)
-    evaluations = (rnd.status.evaluation for rnd in rounds)
     built = Activity.model_construct(
         updated_at=now,
         summary=summarize(tasks[0]) if tasks else "",
@@ -74,8 +72,8 @@ def build(
         round_seconds=seconds,
         round_ends_at=round_end and truncate_time(round_end),
         ends_at=end and truncate_time(end),
-        training_seconds=expected_end.measure_latest(old.training_seconds, trainings),
-        evaluation_seconds=expected_end.measure_latest(old.evaluation_seconds, evaluations),
+        training_seconds=expected_end.measure_training(old.training_seconds, rounds),
+        evaluation_seconds=expected_end.measure_evaluation(old.evaluation_seconds, rounds),
         tasks=tasks,
     )
     if status.phase == "Blocked" or status.output is not None:

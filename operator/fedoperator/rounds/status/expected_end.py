@@ -1,6 +1,6 @@
 """Estimates when a round will end, and the training after it."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 
 from fedoperator.api.activity import Activity, TaskActivity
@@ -78,9 +78,9 @@ def expect_last_end(
     return round_end + timedelta(seconds=min(later, _LONGEST))
 
 
-def measure_latest(known: float | None, groups: Iterable[Sequence[TaskStatus]]) -> float | None:
-    """The seconds of the last finished group of tasks, or else the `known` ones of an earlier."""
-    for tasks in groups:
+def measure_training(known: float | None, rounds: Sequence[FederatedRound]) -> float | None:
+    """The seconds of the last round whose training is over, or the `known` ones of an earlier."""
+    for tasks in (rnd.status.participants for rnd in rounds):
         timed = [
             (task.started_at, task.seconds) for task in tasks if task.started_at and task.seconds
         ]
@@ -89,6 +89,13 @@ def measure_latest(known: float | None, groups: Iterable[Sequence[TaskStatus]]) 
             span = max((start - first).total_seconds() + seconds for start, seconds in timed)
             # Tasks may take turns, but a longer wait is not expected to recur.
             known = round(min(span, sum(seconds for _, seconds in timed), _LONGEST), 3)
+    return known
+
+
+def measure_evaluation(known: float | None, rounds: Sequence[FederatedRound]) -> float | None:
+    """The same for evaluations, whose tasks report no seconds of their own."""
+    for rnd in rounds:
+        known = rnd.status.durations.get("Evaluating", known)
     return known
 
 
@@ -137,9 +144,7 @@ def _expect_phase_end(
     if not running:
         return None
     usual = timedelta(seconds=seconds)
-    first = min(task.started_at for task in tasks if task.started_at)
-    longest = min(max(task.seconds or 0.0 for task in tasks), _LONGEST)
-    end = max(first + usual, max(running) + timedelta(seconds=longest))
+    end = max(running) + usual
     return None if known.updated_at - end > max(usual, USUAL_WAIT) else end
 
 
