@@ -59,7 +59,9 @@ def test_a_module_is_not_taken_for_another_whose_name_begins_like_it() -> None:
 def test_every_program_is_a_tool_of_its_module_or_our_own(name: str) -> None:
     binary = recipes.BINARIES[name]
     pins = MODULES / binary.module
-    assert pathlib.PurePosixPath(binary.package).name == name
+    # Go builds a module's programs into one folder, each under the last name of its package.
+    together = [one.package for one in recipes.BINARIES.values() if one.module == binary.module]
+    assert len({pathlib.PurePosixPath(package).name for package in together}) == len(together)
     if binary.package.startswith("./"):
         assert (pins / binary.package / "main.go").exists()
     else:

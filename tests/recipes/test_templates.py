@@ -10,6 +10,7 @@ import tokenizers
 import transformers
 
 from fedtrain.errors import ContractError
+from fedtrain.recipes.data.backend import encode_text
 from fedtrain.recipes.data.record_types import UnusableRecord
 from tests.support.recipes.templates import (
     CHATML,
@@ -271,8 +272,12 @@ def test_a_record_is_cut_unless_it_has_all_of_its_answers(name):
 
 
 def test_the_tokenizer_sees_a_long_conversation_about_once(monkeypatch):
-    tokenizer, seen = a_chat_tokenizer(CHATML), []
-    encoder, tokenize = an_encoder(tokenizer, max_length=10**5), tokenizer.encode
-    monkeypatch.setattr(tokenizer, "encode", lambda t, **o: seen.append(t) or tokenize(t, **o))
+    encoder, seen = an_encoder(a_chat_tokenizer(CHATML), max_length=10**5), []
+
+    def record(tokenizer, text, **options):
+        seen.append(text)
+        return encode_text(tokenizer, text, **options)
+
+    monkeypatch.setattr("fedtrain.recipes.sft.tokens.encode_text", record)
     (row,) = encode(encoder, messages=a_chat(*["word " * 20] * 100)).rows
     assert len(row.ids) < sum(map(len, seen)) < 2 * len(row.ids)
