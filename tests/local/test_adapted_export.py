@@ -65,7 +65,7 @@ def test_a_member_without_a_scratch_claim_gets_its_own_model(tmp_path, monkeypat
     (own,) = (tmp_path / "out/scratch/south").rglob("personal/*")
     loss = json.loads((own / "metrics.json").read_text())["after"]["loss"]
     assert f"{loss:.4g}" in run("describe", "out", "--all")
-    assert f"south {own.relative_to(tmp_path)} " in " ".join(run("describe", "out").split())
+    assert f"south {own} " in " ".join(run("describe", "out").split())
     assert f"{loss:.4g}" in LocalRun(tmp_path / "out")._repr_html_()
 
     said = run("export", "out", "own", "--adapted=south")

@@ -123,7 +123,7 @@ def test_pointer_and_keys_tell_exact_figures(reader: Reader, lived: Any) -> None
         plot.focus()
         page.keyboard.press("ArrowLeft")
         told = page.locator("#tip").inner_text()
-        assert told.startswith(f"round 2\nglobal model: {losses[1]}")
+        assert told.startswith(f"round 2\nshared model: {losses[1]}")
         assert page.locator("#chosen").input_value() == "2"
         page.keyboard.press("Escape")
         assert page.locator("#tip").is_hidden()

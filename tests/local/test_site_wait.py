@@ -213,6 +213,7 @@ def test_rerunning_a_finished_training_serves_the_site_that_missed_its_end(site:
     assert model.data == federation.model.read_bytes()
     assert site.ask("POST", f"trainings/{uid}/result", json=body).status == 204
     out, err = run.communicate(timeout=60)
-    assert (run.returncode, err) == (0, "")
+    reasons = [line.partition(":")[0] for line in err.splitlines()]
+    assert (run.returncode, reasons) == (0, ["SameUpdates"])  # a and b have the same script
     assert "the final model has reached north" in out
     assert "the final model has reached north" in federation.run(site.listen).stdout
