@@ -131,7 +131,6 @@ PREPARED_MODELS = PrivateName[list[Any]]("accelerate", "_models")
 # Lightning Fabric holds a model under both names. fedtrain only meets them in names of tensors.
 _FABRIC_MODULES = ("_forward_module", "_original_module")
 
-# Functions for which torch has no hook, as (module, class or "", function)
 ENCODE_STEPS = (
     *("__call__", "encode", "_encode_plus", "_convert_encoding"),
     *("_get_padding_truncation_strategies", "set_truncation_and_padding"),
@@ -139,6 +138,8 @@ ENCODE_STEPS = (
 """The methods of a tokenizer between a call and its backend."""
 SWITCH_TO_INPUT = "_switch_to_input_mode"
 """A method with which a tokenizer for translations changes its backend before a call."""
+
+# Functions for which torch has no hook, as (module, class or "", function)
 SAMPLER_PASSES = [
     ("torch.utils.data", name, "__iter__")
     for name in ("DistributedSampler", "RandomSampler", "WeightedRandomSampler")

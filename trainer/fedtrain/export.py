@@ -19,6 +19,7 @@ import numpy as np
 
 from fedtrain.cards import earlier_export
 from fedtrain.compat import strip_fabric
+from fedtrain.contract import ADAPTER_FILE as ADAPTER_FILE
 from fedtrain.contract import HEAD_CONFIG_FILE, MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, split_digest
 from fedtrain.files import (
     adapter_config,
@@ -31,7 +32,6 @@ from fedtrain.files import (
     prediction_layers,
     sbert_layout,
 )
-from fedtrain.files.adapter_file import ADAPTER_FILE as ADAPTER_FILE
 from fedtrain.files.codecs import BFloat16
 from fedtrain.files.digest import algorithm_of
 from fedtrain.files.layout import FLOATING, numpy_dtype, plan

@@ -48,6 +48,9 @@ DEFAULT_MESSAGE_PATH = "/dev/termination-log"
 HEAD_CONFIG_FILE = "head_config.json"
 """Marks a global model that is only a head on a frozen base model."""
 
+ADAPTER_FILE = "adapter_model.safetensors"
+"""An adapter's tensors, under the names that PEFT looks for."""
+
 MODEL_FILE = "model.safetensors"
 MODEL_INDEX_FILE = "model.safetensors.index.json"
 """Index of a model that is split into several files, in the layout of Hugging Face."""

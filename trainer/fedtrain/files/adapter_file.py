@@ -1,9 +1,7 @@
-"""Names an adapter's file and its tensors as PEFT and vLLM expect them."""
+"""Names the tensors in an adapter's file as PEFT and vLLM expect them."""
 
 from fedtrain.compat import strip_fabric
 from fedtrain.files.schema import Schema
-
-ADAPTER_FILE = "adapter_model.safetensors"
 
 
 def map_aliases(schema: Schema) -> dict[str, str]:

@@ -11,6 +11,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 
 from fedtrain.contract import (
+    ADAPTER_FILE,
     FINE_TUNED_KEY,
     MANIFEST_FILE,
     MODEL_FILE,
@@ -60,7 +61,7 @@ class FineTunedModel:
             for name, text in self._describe(origin, digest, file.size).items():
                 (folder / name).write_text(text, encoding="utf-8", newline="")
         if CONFIG_FILE in self._texts:
-            self._write_adapter(folder / adapter_file.ADAPTER_FILE)
+            self._write_adapter(folder / ADAPTER_FILE)
 
     def _read_tiles(self, name: str) -> Tiles:
         return self._gathered[name] if self._weights.sharded else self._weights.values(name)

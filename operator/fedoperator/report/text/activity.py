@@ -248,8 +248,9 @@ def _describe_end(training: Training, now: datetime | None, *, is_in_round: bool
     if activity is None or activity.round != training.status.round:
         return ""
     whole = format_until(activity.finishes_at, now)
-    is_complete = activity.evaluation_seconds is not None or spec.evaluation is None
-    finish = whole and f"all done in about {whole}" + ("" if is_complete else " plus evaluating")
+    finish = f"all done in about {whole}" if whole else ""
+    if finish and spec.evaluation is not None and activity.evaluation_seconds is None:
+        finish += " plus evaluating"
     own, last = format_until(activity.round_ends_at, now), format_until(activity.ends_at, now)
     if not is_in_round or not last:
         return finish

@@ -15,9 +15,6 @@ from fedtrain.cards import model_card, recipe_file
 
 SUFFIX = ".adapted"
 
-_SECOND_COPY = "adapter_model.safetensors"
-"""An adapter's tensors once more, which the export writes again."""
-
 _TENSORS_CARD = (
     "# Fine-tuned model\n\n{}\n\nThe script gave no files with its model, so load "
     f"`{contract.MODEL_FILE}` into that model with `load_state_dict`.\n"
@@ -41,7 +38,7 @@ def store(
     copy.mkdir(parents=True)
     paths = {source / contract.MODEL_FILE, *nofollow.list_folder(scratch, source)}
     if source / contract.MANIFEST_FILE in paths:
-        paths.discard(source / _SECOND_COPY)
+        paths.discard(source / contract.ADAPTER_FILE)  # the export writes this copy again
     for path in paths:
         with nofollow.open_file(scratch, path) as file, (copy / path.name).open("wb") as target:
             shutil.copyfileobj(file, target)
