@@ -100,8 +100,8 @@ INSTALL = $(WHILE) installing $(PYTHON) .ci/venv --into .venv
 demo: ## Start a real cluster here, install the chart, and run the first example
 	venv=$$($(PYTHON) .ci/venv operator) && PATH="$$venv/bin:$$PATH" python examples/demo.py
 
-# GitHub and .ci/run set CI.
-PYTEST = pytest -q --dist loadfile $(if $(CI),--strict-skips --slowest-files=15)
+# GitHub and .ci/run set CI. There, a test that hangs prints its stack after 15 minutes.
+PYTEST = pytest -q --dist loadfile $(if $(CI),--strict-skips --slowest-files=15 -o faulthandler_timeout=900)
 # `make check IMITATE=macos` hides what macOS lacks.
 IMITATION = $(if $(IMITATE),PYTHONPATH="$(or $(realpath tests/support/local/$(IMITATE)),\
 	$(error IMITATE=$(IMITATE) is unknown; use macos)):$$PYTHONPATH")
