@@ -1,10 +1,13 @@
 """A large corpus is tokenized in pieces, by any number of workers, and each piece only once."""
 
+import gc
 import gzip
 import json
 import os
 import pickle
 import random
+import time
+import weakref
 
 import pyarrow
 import pytest
@@ -68,6 +71,33 @@ def test_neither_pieces_nor_workers_change_the_tokens_or_the_log(tmp_path, monke
     assert pieced[0].longest == whole[0].longest == (32, 32)
     assert pieced_lines == lines
     assert any("skipped" in line for line in lines)
+
+
+@pytest.mark.processes
+def test_a_worker_never_collects_the_garbage_of_its_rank(tmp_path, small_pieces, monkeypatch):
+    """In a fork, freeing a GPU's tensor or a process group crashes or hangs."""
+    (tmp_path / "0.jsonl").write_text(write_lines(300))
+    cycle = type("Cycle", (), {})
+    garbage = weakref.ref(cycle)
+    rank, work, seen = os.getpid(), pieces.Corpus._work, tmp_path / "seen"
+
+    def collect_and_work(self, *given, **more):
+        if os.getpid() != rank:
+            gc.collect()
+            seen.symlink_to("kept" if garbage() else "freed")
+        deadline = time.monotonic() + 60
+        while not seen.is_symlink() and time.monotonic() < deadline:
+            time.sleep(0.01)
+        work(self, *given, **more)
+
+    monkeypatch.setattr(pieces.Corpus, "_work", collect_and_work)
+    gc.disable()
+    del cycle
+    try:
+        read(tmp_path, workers=2)
+    finally:
+        gc.enable()
+    assert os.readlink(seen) == "kept"
 
 
 def test_finished_pieces_survive_an_interruption(tmp_path, small_pieces, written, monkeypatch):

@@ -10,6 +10,7 @@ import shutil
 import pytest
 
 from benchmarks.harness.sealed_federation import SealedFederation, updates
+from fedtrain.common import fork
 from fedtrain.files import publication
 from fedtrain.files.tensorfile import TensorWriter
 from fedtrain.sealing import key_holder
@@ -66,7 +67,7 @@ def published(one, output):
 def killed(act, at):
     """Run `act` in a child process, which dies before write number `at`. Returns the child's exit
     code."""
-    child = os.fork()
+    child = fork.fork_process()
     if child:
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     left = [at]

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import torch
 
+from fedtrain.common import fork
 from fedtrain.privacy import accounting
 from fedtrain.privacy.private_round import PrivateRound
 from tests.support.privacy.hospital import BUDGET, PATIENTS
@@ -28,7 +29,7 @@ def start(act: Callable[[], int]) -> int:
     """Run `act` in a new process, which ends without any clean-up; return the process's id."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # Python warns if a process with several threads forks
-        child = os.fork()
+        child = fork.fork_process()
     if child:
         return child
     code = 1

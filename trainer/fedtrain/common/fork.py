@@ -1,6 +1,7 @@
 """Runs a function in a forked child process and collects its result through a pipe."""
 
 import contextlib
+import gc
 import os
 import signal
 import traceback
@@ -9,6 +10,24 @@ from typing import NoReturn
 
 OUT_OF_MEMORY = 3
 """Exit code of a child whose function raised MemoryError."""
+
+
+def fork_process() -> int:
+    """Like `os.fork`, but the child never collects the objects that it inherits.
+
+    The destructor of one, such as a process group of torch, may wait forever for a thread that
+    only the parent has.
+    """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        pid = os.fork()
+        if pid == 0:
+            gc.freeze()
+        return pid
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 class Child:
@@ -21,7 +40,7 @@ class Child:
     def __init__(self, job: Callable[[], bytes], *, close_fds: bool = False) -> None:
         self.output = bytearray()
         self.pipe, write_end = os.pipe()
-        self.pid = os.fork()
+        self.pid = fork_process()
         if self.pid == 0:
             self._run(job, write_end, close_fds)
         os.close(write_end)

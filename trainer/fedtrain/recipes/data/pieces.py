@@ -12,6 +12,7 @@ format works.
 """
 
 import contextlib
+import gc
 import itertools
 import json
 import math
@@ -173,6 +174,8 @@ class Corpus:
         return done, total
 
     def _help(self, start: int, parent: int) -> None:
+        gc.freeze()  # A fork may crash or hang if it frees a GPU's tensor or a process group.
+
         def stop_if_orphaned() -> None:
             if os.getppid() != parent:
                 raise SystemExit(1)
