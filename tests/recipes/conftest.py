@@ -4,6 +4,15 @@ from fedtrain.contract import TASK_ENV
 
 
 @pytest.fixture
+def in_float32(monkeypatch):
+    """Programs that the test starts compute in float32, even if the CPU has bfloat16."""
+    import torch
+
+    if torch.backends.cpu.get_cpu_capability() == "AVX512":
+        monkeypatch.setenv("ATEN_CPU_CAPABILITY", "avx2")
+
+
+@pytest.fixture
 def predict(capsys, monkeypatch):
     """Runs `predict` in this process, and returns its output and its log.
 

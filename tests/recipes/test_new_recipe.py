@@ -71,13 +71,17 @@ class Copy:
         table = (package / "contract/recipes.py").read_text()
         assert table.count(END_OF_ROWS) == 1
         (package / "contract/recipes.py").write_text(table.replace(END_OF_ROWS, ROW + END_OF_ROWS))
-        paths = f"{folder / 'operator'}{os.pathsep}{folder / 'trainer'}"
-        self.options = {"cwd": folder, "env": os.environ | {"PYTHONPATH": paths}, "text": True}
+        self.paths = f"{folder / 'operator'}{os.pathsep}{folder / 'trainer'}"
         a_model().save_pretrained(folder / "base")
         a_tokenizer().save_pretrained(folder / "base")
         (folder / "data").mkdir()
         (folder / "data/pairs.jsonl").write_text("".join(json.dumps(one) + "\n" for one in PAIRS))
         shutil.copy(folder / "data/pairs.jsonl", folder / "data/test.jsonl")
+
+    @property
+    def options(self):
+        environment = os.environ | {"PYTHONPATH": self.paths}
+        return {"cwd": self.folder, "env": environment, "text": True}
 
     def write(self, *others, recipe=None, **fields):
         data = {"files": ["pairs.jsonl"], "testFiles": ["test.jsonl"]}
@@ -159,6 +163,7 @@ def test_plan_prices_a_pair_as_two_rows_of_a_language_model(copy):
 
 
 @pytest.mark.release
+@pytest.mark.usefixtures("in_float32")
 def test_it_trains_on_two_ranks_and_is_exported_and_predicts(copy):
     recipe = {"steps": 1, "batchSize": len(PAIRS), "microBatchSize": 3, "learningRate": 0.02}
     fields = {"trainer": {"processesPerNode": 2}, "evaluation": {"by": "Participants"}}

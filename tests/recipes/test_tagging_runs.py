@@ -78,6 +78,7 @@ def write_training(folder, **fields):
         ("sentencepiece", {"trainer": {"processesPerNode": 2}}),
     ],
 )
+@pytest.mark.usefixtures("in_float32")
 def test_the_reported_scores_are_seqevals_for_the_export_on_all_test_files(tmp_path, kind, fields):
     save_base(tmp_path / "base", kind)
     tests = {"north": make_notes(19, seed=1), "south": make_notes(3, seed=2)[1:]}
@@ -94,6 +95,7 @@ def test_the_reported_scores_are_seqevals_for_the_export_on_all_test_files(tmp_p
     assert {name: metrics[name] for name in expected} == pytest.approx(expected, abs=1e-6)
 
 
+@pytest.mark.usefixtures("in_float32")
 def test_a_pretrained_tagger_is_evaluated_with_its_own_head(tmp_path):
     text = "Wolfgang Mozart left Salzburg and never worked for Siemens or UNESCO. " * 50
     names = {"Wolfgang Mozart": "PER", "Salzburg": "LOC", "Siemens": "ORG", "UNESCO": "ORG"}
