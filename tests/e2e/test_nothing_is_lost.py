@@ -66,7 +66,10 @@ def test_a_participants_pod_killed_mid_training(installed, calm):
 
 
 def test_the_aggregators_pod_killed_mid_sum(installed, calm):
-    stack.apply(a_large_federation("no-sum", installed))
+    federation = a_large_federation("no-sum", installed)
+    # With a whole core, the aggregator can end before the kubelet has reported it as running.
+    federation["spec"]["aggregation"] = {"resources": {"limits": {"cpu": "100m"}}}
+    stack.apply(federation)
     kill(running_pod("no-sum", "fedtrain.dev/role=aggregate"))
     reaches("no-sum", "Succeeded")
     first = record_of("no-sum", 1)["status"]
