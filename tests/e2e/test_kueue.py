@@ -88,9 +88,7 @@ def assert_loses_nothing(image: str, tmp_path: Path) -> Iterator[Any]:
                 f'fedtrain_training_reason{{training="{name}",reason="Queued"}}', seconds
             )
             # Not even a pending alert, which would fire if the waits were longer.
-            # The exchange is on this machine's disk, whose free space no queue can change.
-            alerts = f'ALERTS{{training="{name}",alertname!="FedtrainExchangeNearlyFull"}}'
-            assert not server.over(alerts, seconds)
+            assert not server.over(f'ALERTS{{training="{name}"}}', seconds)
 
         yield check
 
