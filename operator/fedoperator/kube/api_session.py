@@ -47,7 +47,7 @@ async def load_config(kubeconfig: Path | None = None) -> kubernetes.Configuratio
     else:
         try:
             load.load_incluster_config(client_configuration=config)
-        except kubernetes_config.ConfigException:
+        except load.ConfigException:
             await load.load_kube_config(client_configuration=config)
     config.proxy, config.client_session_kwargs = find_proxy(config), {"trust_env": False}
     # Otherwise Python 3.13 rejects a CA without key identifiers, as old EKS clusters have.

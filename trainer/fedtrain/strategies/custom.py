@@ -103,7 +103,7 @@ class Custom(Strategy):
         if values.shape != like.shape:
             raise self._fail(f"{what} an array of shape {values.shape} instead of {like.shape}")
         with np.errstate(over="ignore"):
-            copy = np.array(np.ma.filled(values, np.nan), like.dtype)
+            copy = np.array(np.ma.filled(values, np.nan), like.dtype)  # type: ignore[no-untyped-call, unused-ignore]
         if not np.isfinite(copy).all():
             raise self._fail(f"{what} an array with NaN or infinity")
         return copy

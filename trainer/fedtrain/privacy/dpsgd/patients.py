@@ -47,7 +47,8 @@ class Patients:
         drawn = self._stream.draw_subset(self.count, rate)
         starts, sizes = self._starts[drawn], self._sizes[drawn]
         which = self._stream.draw_uniform(len(sizes)) * sizes
-        return self._records[starts + np.minimum(which.astype(np.int64), sizes - 1)]
+        positions: NDArray[np.int64] = starts + np.minimum(which.astype(np.int64), sizes - 1)
+        return self._records[positions]
 
     def divide(self, records: list[int]) -> list[list[int]]:
         """Give each record to a random rank, whatever the others get; return each rank's records.

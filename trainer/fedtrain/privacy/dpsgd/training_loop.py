@@ -65,7 +65,7 @@ def train(
     shares = (steps.divide(steps.draw())[ranks.rank] for _ in range(steps.planned - steps.taken))
     losses: list[torch.Tensor] = []
     hidden = steps.hide_output() if isinstance(steps, PrivateSteps) else nullcontext()
-    with torch.enable_grad(), warnings.catch_warnings(), hidden:
+    with torch.set_grad_enabled(True), warnings.catch_warnings(), hidden:
         warnings.filterwarnings("ignore", "There is a performance drop")  # vmap loops by itself
         for stacks in read_each(source, Stacked(source), shares, is_secret=is_private):
             before = len(losses)

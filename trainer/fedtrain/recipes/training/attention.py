@@ -46,7 +46,8 @@ def attend_varlen(
     query: Tensor, key: Tensor, value: Tensor, row: PackedRow, scale: float | None
 ) -> Tensor:
     """One call of FlashAttention for all records (Dao 2023)."""
-    from torch.nn.attention.varlen import varlen_attn  # torch 2.9 lacks it
+    # torch 2.9 lacks this module.
+    from torch.nn.attention.varlen import varlen_attn  # type: ignore[import-not-found, unused-ignore]
 
     flat = [one.squeeze(0).transpose(0, 1) for one in (query, key, value)]
     bounds, longest = row.bounds, row.longest

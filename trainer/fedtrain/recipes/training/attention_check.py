@@ -97,7 +97,7 @@ def _make_up_tensors(layer: Layer, tokens: int, device: torch.device) -> list[Te
     return [query.transpose(1, 2), key.transpose(1, 2), value.transpose(1, 2), upstream]
 
 
-@torch.enable_grad()
+@torch.set_grad_enabled(True)
 def _differentiate(
     kernel: Kernel, inputs: list[Tensor], row: PackedRow, layer: Layer, upstream: Tensor
 ) -> dict[str, Tensor]:

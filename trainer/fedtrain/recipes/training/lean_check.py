@@ -156,7 +156,7 @@ def _compare(layer: Any, trial: _Trial) -> str | None:
     return None
 
 
-@torch.enable_grad()
+@torch.set_grad_enabled(True)
 def _differentiate(layer: Any, trial: _Trial) -> dict[str, Tensor]:
     inputs = trial.inputs.detach().requires_grad_()
     output = torch.func.functional_call(layer, trial.weights, inputs)

@@ -69,7 +69,7 @@ def forward_lora(layer: Any, *given: Any, **options: Any) -> Any:
     if inputs.dtype != dtype and (is_quantized(base) or not has_autocast):
         return type(layer).forward(layer, inputs)  # The two products have different dtypes.
     rows = inputs.to(dtype).reshape(-1, inputs.shape[-1])
-    outputs = LoraProducts.apply(rows, a, b, base, layer.scaling[name])
+    outputs = LoraProducts.apply(rows, a, b, base, layer.scaling[name])  # type: ignore[no-untyped-call, unused-ignore]
     return outputs.view(*inputs.shape[:-1], outputs.shape[-1])
 
 

@@ -114,6 +114,7 @@ def decode(name: str, data: bytes, *, trims: bool = True) -> tuple[PIL.Image.Ima
 def _convert(name: str, opened: ImageFile.ImageFile, *, trims: bool) -> PIL.Image.Image:
     is_deep = any(";16" in str(tile.args) for tile in opened.tile)  # Decoding forgets the tiles.
     image = ImageOps.exif_transpose(opened)
+    assert image is not None  # It is None only with `in_place`.
     if image.mode.startswith(("I", "F")):
         image = _stretch(image, trims=trims)
         if getattr(opened, "tag_v2", {}).get(_PHOTOMETRIC) == _WHITE_IS_ZERO:

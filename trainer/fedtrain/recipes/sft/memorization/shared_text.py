@@ -1,6 +1,7 @@
 """Finds text that test records share, such as a disclaimer, which a model is meant to repeat."""
 
 from collections.abc import Iterable, Sequence, Set
+from typing import Any
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
@@ -11,7 +12,7 @@ RUN_TOKENS, FEWEST_RECORDS = 12, 2
 most dates and phone numbers, because many tokenizers have a token for each digit."""
 _HASH_BASE = 0x9E3779B97F4A7C15
 
-Tokens = NDArray[np.integer]
+Tokens = NDArray[np.integer[Any]]
 
 
 class SharedStretches:

@@ -3,7 +3,7 @@
 import math
 from collections.abc import Iterator, Sequence, Set
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -17,14 +17,14 @@ NARROW_MARGIN_BITS, CHANCE = 20.0, 0.01
 """The margin with shared text, if so many records exceed it that luck has at most this chance."""
 _Z_95, _Z_99 = 1.96, 2.576
 
-Floats = NDArray[np.floating]
+Floats = NDArray[np.floating[Any]]
 
 
 class RowScores(NamedTuple):
     """Each learned token of a row, its place, its loss in bits, and whether it is likeliest."""
 
     tokens: Tokens
-    positions: NDArray[np.integer]
+    positions: NDArray[np.integer[Any]]
     bits: Floats
     is_right: NDArray[np.bool_]
 
