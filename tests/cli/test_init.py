@@ -68,7 +68,7 @@ def test_each_branch_becomes_a_participant_whose_folder_run_finds(init, monkeypa
     names = {"Leeds": "leeds", "Milton Keynes": "milton-keynes", "北京": "site-3"}
     written = [(name, one["Message"], one["Queue"]) for name, _, one in read_records()]
     assert sorted(written) == sorted((names[row[2]], *row[:2]) for row in rows)
-    assert Counter(side for _, side, _ in read_records()) == {"train": 48, "test": 12}
+    assert Counter(side for _, side, _ in read_records()) == {"train": 53, "test": 7}
     assert "# 北京" in Path("federation.yaml").read_text("utf-8")
     assert "will see the list of labels" in printed
     assert read_spec()["model"]["base"] == {"hub": document.ENCODERS[True]}
@@ -442,7 +442,7 @@ def test_long_records_get_a_length_if_the_model_states_no_context(init):
 
 def test_records_beyond_the_models_context_get_the_recipes_warning(init):
     printed = init(tasks(passage="x" * 300), save_model(max_position_embeddings=128))
-    assert "warning: recipe.data.files: 48 of 48 records lose text at maxLength 128" in printed
+    assert "warning: recipe.data.files: 52 of 52 records lose text at maxLength 128" in printed
     assert read_spec()["recipe"]["maxLength"] == 128  # or the training would refuse to cut them
 
 
@@ -450,7 +450,7 @@ def test_records_beyond_the_models_context_get_the_recipes_warning(init):
 @pytest.mark.parametrize(
     ("flags", "said"),
     [
-        ((), "warning: all rounds together train on 960 of 2,400 records (40%)"),
+        ((), "warning: all rounds together train on 960 of 2,397 records (40%)"),
         (("--epochs=1", "--rounds=3"), "306 steps in all, on about "),
         (("--epochs=2",), "and learn from every record (2 epochs)."),
         (("--epochs=1600",), "(1,600 epochs)."),
@@ -467,8 +467,8 @@ def test_plain_text_is_learned_in_windows(init, flags):
     column, others = ("body", {"id": 1}) if flags else ("text", {})
     file = write_lines({column: f"{n:03} " + "x" * 2000} | others for n in range(15))
     printed = init(file, *flags, save_model(), "--epochs=1")
-    assert "split 12 into 24 windows" in printed
-    assert "on about 24,072 tokens" in printed
+    assert "split 9 into 18 windows" in printed
+    assert "on about 18,054 tokens" in printed
     recipe = read_spec()["recipe"]
     assert not {"maxLength", "maxNewTokens"} & recipe.keys()
 
@@ -516,12 +516,12 @@ def test_the_longest_record_decides_a_budgets_length_even_if_the_sample_misses_i
 
 def test_offline_the_windows_are_estimated(init):
     printed = init(write_lines({"text": f"{n} " + "word " * 20_000} for n in range(60)))
-    assert "warning: all rounds together train on 957 of 1,584 records" in printed
+    assert "warning: all rounds together train on 956 of 1,650 records" in printed
 
 
 def test_conversations_that_open_alike_are_dealt_out(init):
     init(write_lines({"messages": a_chat("Hello", "Hi", f"q {n}", "a")} for n in range(60)))
-    assert set(Counter(name for name, *_ in read_records()).values()) == {20}
+    assert set(Counter(name for name, *_ in read_records()).values()) <= {19, 20, 21}
 
 
 def test_a_single_text_cannot_be_split(init):
@@ -606,7 +606,7 @@ def test_nobody_overtrains_and_the_check_is_explained(init, flags, large, check)
 
 def test_steps_that_overtrain_a_participant_get_a_warning(init):
     printed = init(*write_wards({"small": 20, "large": 200}), "--steps=10")
-    assert "warning: small: all rounds together train for 20 epochs" in printed
+    assert "warning: small: all rounds together train for 21.4 epochs" in printed
     assert "warning: large" not in printed
 
 

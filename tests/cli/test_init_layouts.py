@@ -103,7 +103,7 @@ def test_lists_that_share_a_person_stay_on_one_side_together(init):
 def test_a_list_that_is_a_participant_is_split(init, form):
     flags = ("--each=*", "--prompt=instruction", "--completion=response", "--split-by=key")
     printed = init(write("a.json", form(clients(5, 40, 1))), *flags)
-    assert sorted(Counter(found[:2] for found in read_records()).values()) == [1, 4, 8, 32]
+    assert sorted(Counter(found[:2] for found in read_records()).values()) == [1, 4, 5, 35]
     assert "1 of 46 records" in printed
 
 
@@ -249,7 +249,7 @@ def test_each_written_file_names_a_field_that_few_records_have(init):
     init(write("a.jsonl", text), *flags)
     assert len(read_records()) == 30
     for path in Path("data").glob("*/*.jsonl"):
-        assert "Left out" not in init(str(path), *flags, f"--out={path.stem}")
+        assert "Left out" not in init(str(path), f"--test={path}", *flags, f"--out={path.stem}")
 
 
 def test_named_columns_are_looked_for_in_nested_lists(init):
