@@ -26,11 +26,10 @@ def merge_settings(recipe: Recipe, parameters: Mapping[str, Any]) -> dict[str, A
 
 def compare_lengths(tuning: Mapping[str, Any], usual: Mapping[str, Any]) -> float | None:
     """The ratio of the records that two tasks train on, if both count epochs or both steps."""
-    ratio: float
     if "epochs" in tuning and "epochs" in usual:
         ratio = tuning["epochs"] / usual["epochs"]
     elif "steps" in tuning and "steps" in usual:
         ratio = tuning["steps"] * tuning["batchSize"] / (usual["steps"] * usual["batchSize"])
     else:
         return None
-    return round(ratio, 6)  # 2.1 / 0.3 would be slightly more than seven
+    return round(float(ratio), 6)  # 2.1 / 0.3 would be slightly more than seven

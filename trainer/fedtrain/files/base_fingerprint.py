@@ -59,7 +59,7 @@ def choose_positions(shape: tuple[int, ...]) -> Array:
     count = math.prod(shape)
     if count <= _SAMPLES:
         return np.arange(count)
-    positions = (_RANDOM % np.uint64(count)).astype(np.int64)
+    positions: Array = (_RANDOM % np.uint64(count)).astype(np.int64)
     # Added tokens are a few rows at the end of an embedding, which a uniform sample would miss.
     row = count // shape[0]
     positions[: min(row, _IN_LAST_ROW)] = count - 1 - np.arange(min(row, _IN_LAST_ROW))

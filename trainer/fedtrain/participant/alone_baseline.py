@@ -115,7 +115,8 @@ def _local_session(session: Session, role: Role, number: int, previous: Attempt 
     root, ranks = session.store.root, session.store.ranks
     store = _LocalStore(root=root, task=task, ranks=ranks, previous=previous, model=model)
     shared = {field.name: getattr(session, field.name) for field in fields(session)}
-    return _LocalSession(**shared | {"store": store, "report_done": report_done})
+    shared.update(store=store, report_done=report_done)
+    return _LocalSession(**shared)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

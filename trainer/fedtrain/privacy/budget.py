@@ -85,7 +85,7 @@ class AttemptBudget:
                     log(f"the privacy ledger in {known.folder} is new; nothing is spent yet")
                 known = ledger.update(known.folder, lambda now: self._with_count(now, patients))
                 plan = self._plan_steps(known, batch, epochs, steps)
-                derived = {"steps": plan.steps, "epochs": plan.steps * plan.rate}
+                derived: dict[str, Any] = {"steps": plan.steps, "epochs": plan.steps * plan.rate}
                 line = LedgerLine(
                     training=task.training,
                     uid=task.uid,

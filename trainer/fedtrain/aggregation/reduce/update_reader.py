@@ -39,7 +39,8 @@ class BufferPool:
         nbytes = count * np.dtype(dtype).itemsize
         if name not in self._arrays or self._arrays[name].size < nbytes:
             self._arrays[name] = np.empty(nbytes, np.uint8)
-        return self._arrays[name][:nbytes].view(dtype)
+        array: Array = self._arrays[name][:nbytes].view(dtype)
+        return array
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,7 +26,7 @@ def draw_id() -> str:
 
 def repeat(update: Update, number: int, attempt: int) -> Update:
     """The entry for a whole round `number` of the same training, which has no id yet."""
-    return type(update)(**to_released(update) | {"round": number, "attempt": attempt})
+    return dataclasses.replace(type(update)(**to_released(update)), round=number, attempt=attempt)
 
 
 def to_released(entry: Any) -> dict[str, Any]:

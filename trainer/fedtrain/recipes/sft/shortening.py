@@ -41,7 +41,7 @@ def shorten_prompts(
     if isinstance(example, str) or (whole := measure(example))[0]:
         return example
     options = {"add_special_tokens": False, "return_offsets_mapping": True, "verbose": False}
-    spans = [
+    spans: list[list[tuple[int, int]]] = [
         tokenizer(turn.content, **options)["offset_mapping"] if turn.role == "user" else []
         for turn in example
     ]

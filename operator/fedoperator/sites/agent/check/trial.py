@@ -130,8 +130,9 @@ class Trial:
         try:
             activity = _format_message(next(self._steps))
         except StopIteration as end:
-            self.report = end.value
-            return self.report
+            report: CheckReport = end.value
+            self.report = report
+            return report
         self.report = CheckReport(id=self.request.id, state="Running", message=activity)
         return None
 

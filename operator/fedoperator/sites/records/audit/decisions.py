@@ -137,7 +137,8 @@ def _list_changed_fields(old: Entry, new: Entry) -> Iterator[str]:
     for part in _PARTS:
         if part == "shown" and part not in new:
             continue  # the log has it from the status
-        before, after = (one[part] if isinstance(one.get(part), dict) else {} for one in (old, new))
+        before: dict[str, Any] = old[part] if isinstance(old.get(part), dict) else {}
+        after: dict[str, Any] = new[part] if isinstance(new.get(part), dict) else {}
         for name in sorted(before.keys() | after.keys()):
             if before.get(name) != after.get(name):
                 yield f"{part}.{name}"
