@@ -100,8 +100,8 @@ INSTALL = $(WHILE) installing $(PYTHON) .ci/venv --into .venv
 demo: ## Start a real cluster here, install the chart, and run the first example
 	venv=$$($(PYTHON) .ci/venv operator) && PATH="$$venv/bin:$$PATH" python examples/demo.py
 
-# GitHub and .ci/run set CI. There, a test that hangs prints its stack after 15 minutes.
-PYTEST = pytest -q --dist loadfile $(if $(CI),--strict-skips --slowest-files=15 -o faulthandler_timeout=900)
+# GitHub and .ci/run set CI.
+PYTEST = pytest -q --dist loadfile $(if $(CI),--strict-skips --slowest-files=15)
 # `make check IMITATE=macos` hides what macOS lacks.
 IMITATION = $(if $(IMITATE),PYTHONPATH="$(or $(realpath tests/support/local/$(IMITATE)),\
 	$(error IMITATE=$(IMITATE) is unknown; use macos)):$$PYTHONPATH")
@@ -245,9 +245,9 @@ OF_LIBRARIES = tests/tracking/test_mlflow.py tests/recipes/test_templates.py \
 OF_KUBERNETES = $(addprefix tests/controller/test_,operator.py reconcile.py remote_jobs.py volumes.py) \
 	tests/resources/test_pod_security.py tests/sites/*/test_kubernetes*.py
 # Tests with the oldest or the newest dependencies. Importing those is part of the subject, so no
-# program is forked. A test that hangs prints its stack and fails after 15 minutes.
+# program is forked.
 TEST_VERSIONS = venv=$$($(PYTHON) .ci/venv dev $*) && PATH="$$venv/bin:$$PATH" OMP_NUM_THREADS=1 \
-	$(PYTEST) -n 2 $(WARNINGS_$*) -o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true
+	$(PYTEST) -n 2 $(WARNINGS_$*)
 TEST_LIBRARIES = $(TEST_VERSIONS) -m "release and not apiserver" -k "not transformers_4" $(OF_LIBRARIES)
 NO_BYZFL = --ignore=tests/strategies/test_against_byzfl.py # its torchvision needs the pinned torch
 test-release-newest: $(addprefix test-release-newest.,quick starting libraries)
@@ -267,8 +267,11 @@ $(VERSIONS:=.forking): test-weekly-%.forking: tools
 $(VERSIONS:=.rest): test-weekly-%.rest: tools
 	$(TEST_VERSIONS) -m "$(ALONE)" $(addprefix --ignore=,$(FORKING)) $(NO_BYZFL)
 
-# Tests with an API server, on the oldest supported Kubernetes.
-test-weekly-older: $(addprefix test-weekly-older.,usual release)
+# Tests with an API server, on the oldest supported Kubernetes. The steps named `programs` compile
+# it first, which can take longer than a test may.
+test-weekly-older: $(addprefix test-weekly-older.,programs usual release)
+test-weekly-older.programs: tools
+	FEDTRAIN_KUBERNETES=1.32 $(PYTHON) -m devcluster binary kube-apiserver
 test-weekly-older.usual: tools
 	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 4 -m "apiserver and not release" tests/api \
 		tests/controller tests/kube tests/resources tests/sites/*/test_kubernetes*.py \
@@ -277,8 +280,11 @@ test-weekly-older.release: tools
 	FEDTRAIN_KUBERNETES=1.32 $(TEST) -n 2 -m "apiserver and release" tests/api $(OF_KUBERNETES) \
 		--ignore=tests/api/test_random_trainings_finish.py
 # Tests with an API server and gang scheduling, on the newest Kubernetes.
-test-weekly-newer: $(addprefix test-weekly-newer.,helm gang usual release)
-test-weekly-newer.helm: tools
+test-weekly-newer: $(addprefix test-weekly-newer.,programs gang usual release)
+test-weekly-newer.programs: tools
+	set -e; for name in apiserver controller-manager scheduler; do \
+		FEDTRAIN_KUBERNETES=1.37 $(PYTHON) -m devcluster binary kube-$$name; \
+	done
 	FEDTRAIN_KUBERNETES=1.37 $(PYTHON) -m devcluster binary helm # or the tests of the chart are skipped
 test-weekly-newer.gang: tools
 	FEDTRAIN_KUBERNETES=1.37 $(TEST) -n 0 $(GANG)

@@ -21,7 +21,7 @@ import pytest
 pytest.register_assert_rewrite("tests.support", "benchmarks.harness")
 
 from devcluster import ports, simulated_gpu  # noqa: E402
-from tests.support import order, selection, skips  # noqa: E402
+from tests.support import hangs, order, selection, skips  # noqa: E402
 from tests.support.kubectl import Kubectl, installed  # noqa: E402
 
 if TYPE_CHECKING:
@@ -49,6 +49,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(hangs)
     if config.getoption("--strict-skips"):
         config.pluginmanager.register(skips)
     if count := config.getoption("--slowest-files"):
