@@ -207,14 +207,21 @@ def _attend(
 def _find_obstacle(
     query: Tensor, key: Tensor, row: PackedRow, options: dict[str, Any]
 ) -> str | None:
-    """Why a layer needs the dense mask, such as for a soft cap or sinks, or None."""
+    """Why a layer needs the dense mask, or None."""
+    if obstacle := find_unusual_option(options):
+        return obstacle
+    tokens = sum(row.lengths)
+    if query.shape[0] != 1 or query.shape[2] != tokens or key.shape[2] != tokens:
+        return "its keys are not those of the row"
+    return None
+
+
+def find_unusual_option(options: dict[str, Any]) -> str | None:
+    """Why a layer's attention is more than a plain softmax, such as with a soft cap, or None."""
     if options.get("dropout"):
         return "it has dropout"
     for name, value in options.items():
         is_set = value is not None and value is not False
         if is_set and name != "dropout" and name not in _HARMLESS:
             return f"it takes the argument {name}"
-    tokens = sum(row.lengths)
-    if query.shape[0] != 1 or query.shape[2] != tokens or key.shape[2] != tokens:
-        return "its keys are not those of the row"
     return None
