@@ -195,6 +195,19 @@ def test_test_files_are_not_trained_on(tmp_path):
     assert [len(each) for each in load(tmp_path, "*.jsonl", test_files=("test.*",))] == [3, 1]
 
 
+def test_only_a_participant_without_test_files_holds_records_out(tmp_path):
+    records = (json.dumps({"prompt": f"q{n}", "completion": "a"}) for n in range(40))
+    (tmp_path / "train.jsonl").write_text("\n".join(records))
+    options = {"test_files": ("test.*", "dev.*"), "hold_out": 0.3}
+    held = load(tmp_path, "*.jsonl", hold_out=0.3)[1]
+    assert list(load(tmp_path, "*.jsonl", **options)[1]) == list(held) != []
+    (tmp_path / "test.jsonl").write_text(GOOD)
+    with pytest.raises(DataError, match=r"matches dev\.\*"):
+        load(tmp_path, "*.jsonl", **options)
+    (tmp_path / "dev.jsonl").write_text(GOOD)
+    assert [len(each) for each in load(tmp_path, "*.jsonl", **options)] == [40, 2]
+
+
 @pytest.mark.parametrize("private", [False, True])
 def test_a_json_list_may_be_longer_than_the_window_that_reads_it(tmp_path, private):
     options = {"private": private, "one_record_per_patient": private}

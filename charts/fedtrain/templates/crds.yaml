@@ -3370,7 +3370,8 @@ spec:
                         maximum: 0.5
                         type: number
                         description: Fraction of the records in `files` to hold out for evaluation.
-                          A record stays in its split when the files grow.
+                          A record stays in its split when the files grow. With `testFiles`, it applies
+                          only to the participants that have no such file.
                         minimum: 0
                       columns:
                         description: Which columns of the data hold what. Needed only if they do not
@@ -3542,9 +3543,6 @@ spec:
                           patient or a site's owner names one. In a CoNLL file, each document counts
                           as a person, and so does each sentence outside of a document.
                     type: object
-                    x-kubernetes-validations:
-                    - message: testFiles and holdOut are mutually exclusive; remove one
-                      rule: '!has(self.testFiles) || !has(self.holdOut)'
                   labels:
                     items:
                       maxLength: 256
@@ -3554,8 +3552,8 @@ spec:
                     minItems: 1
                     type: array
                     description: The labels that the model learns, in the order of its outputs. Those
-                      in the data are matched ignoring case and surrounding space. With their map,
-                      they may take 56 KiB as JSON.
+                      in the data are matched ignoring case, surrounding space, and the separators
+                      between words. With their map, they may take 56 KiB as JSON.
                     x-kubernetes-list-type: atomic
                   multiLabel:
                     type: boolean

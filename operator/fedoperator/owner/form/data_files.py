@@ -44,7 +44,11 @@ class DataFiles:
 
 
 def list_patterns(command: RecipeCommand) -> list[str]:
-    return [*command.list_values("--files"), *command.list_values("--test-files")]
+    """Those that a data folder must match."""
+    files = command.list_values("--files")
+    if files and command.list_values("--hold-out"):
+        return files
+    return [*files, *command.list_values("--test-files")]
 
 
 def describe_patterns(patterns: Sequence[str]) -> str:

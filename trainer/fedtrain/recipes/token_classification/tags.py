@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import remedies
-from fedtrain.recipes.data.labels import ExactLabels, Labels, UnknownLabel
+from fedtrain.recipes.data.labels import Labels, UnknownLabel
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.data.values import read_text
 from fedtrain.recipes.token_classification.entities import OUTSIDE, Entity, TaggedText
@@ -52,11 +52,16 @@ class Kinds:
         self,
         labels: Sequence[str],
         label_map: Mapping[str, str],
-        labels_class: type[ExactLabels] = Labels,
+        labels_class: type[Labels] = Labels,
+        *,
+        ignores_separators: bool = True,
     ) -> None:
         tags = {name: Tag(name[0], one.kind) for name, one in name_classes(labels).items()}
         tags |= {label: Tag("I", kind) for kind, label in enumerate(labels)}
-        self._tags, self._names = list(tags.values()), labels_class(list(tags), label_map)
+        self._tags = list(tags.values())
+        # The hyphen of a tag always counts, or the kind `B cell` would be a tag of `cell`.
+        self._names = labels_class(list(tags), label_map, ignores_separators=False)
+        self._kinds = labels_class(labels, label_map, ignores_separators=ignores_separators)
         self.labels, self._has_one_kind = labels, len(labels) == 1
         self._find_tag = functools.lru_cache(1024)(self._look_up)
 
@@ -88,12 +93,17 @@ class Kinds:
         if (position := self._names.find(word)) is not None:
             return self._tags[position]
         if (prefixed := PREFIXED.fullmatch(word.strip())) is None:
-            return None
+            return self._look_up_kind("I", word)
         prefix, name = prefixed[1].upper(), prefixed[2]
         if name is None:  # Corpora with a single kind often have just B, I and O.
             return Tag(prefix, 0) if self._has_one_kind else None
-        position = self._names.find(name)
-        return None if position is None else Tag(prefix, self._tags[position].kind)
+        if (position := self._names.find(name)) is not None:
+            return Tag(prefix, self._tags[position].kind)
+        return self._look_up_kind(prefix, name)
+
+    def _look_up_kind(self, prefix: str, name: str) -> Tag | None:
+        kind = self._kinds.find(name)
+        return None if kind is None else Tag(prefix, kind)
 
 
 def join_tokens(

@@ -86,7 +86,8 @@ def _describe_task(
     if tests := command.list_values("--test-files"):
         files += f"; {quote_all(tests)} to evaluate"
     if shares := command.list_values("--hold-out"):
-        files += f"; a share of {quote(shares[-1])} is held out to evaluate"
+        otherwise = "if there are none, " if tests else ""
+        files += f"; {otherwise}a share of {quote(shares[-1])} is held out to evaluate"
     yield "Files", files
 
 
