@@ -118,6 +118,8 @@ def test_a_chinese_table_in_gb18030_needs_its_encoding(init):
     [
         (["I am still waiting on my card"], True),
         (["Cholera due to Vibrio cholerae", "Typhoid fever"], True),
+        (["I've lost the card, and we\u2019ve called"], True),
+        (["Kart ve hesap"], False),
         (["Was kostet meine Karte in Berlin"], False),
         (["Je ne trouve pas ma carte"], False),
         (["Het is of was te laat"], False),
@@ -169,11 +171,11 @@ def test_labels_keep_their_spelling_or_the_change_is_printed(init, cells, flags,
 
 @pytest.mark.parametrize("names", [("no", "yes"), ("0", "1")])
 def test_each_file_has_its_own_order_of_class_names(init, names):
-    first = write_labeled("a.parquet", [0] * 30 + [-1], class_label(*names))
+    first = write_labeled("a.parquet", [0] * 30 + [1, -1], class_label(*names))
     second = write_labeled("b.parquet", [0] * 30, class_label(*names[::-1]))
     printed = init(first, second)
     found = {(name, one["label"]) for name, _, one in read_records()}
-    assert found == {("a", names[0]), ("b", names[1])}
+    assert found == {("a", names[0]), ("a", names[1]), ("b", names[1])}
     assert "Left out 1 record" in printed
     assert ("warning: b.parquet" in printed) == ("0" in names)
 
@@ -554,10 +556,11 @@ def test_a_folder_stands_for_its_tables_and_names_what_it_skips(init):
     assert [one["name"] for one in read_spec()["participants"]] == ["dev", "north"]
     assert "No records are read from README.md" in printed
     assert "warning: wards/dev.csv is trained on" in printed
+    assert "wards/test.csv are dealt out" in printed
 
 
 def test_the_labels_come_from_all_files(init):
-    init(write_table(tickets()), write_table(tickets(queues=["loans"]), "b.csv"), *COLUMNS)
+    init(write_table(tickets()), write_table(tickets(queues=["fees", "loans"]), "b.csv"), *COLUMNS)
     assert read_spec()["recipe"]["labels"] == ["cards", "fees", "loans"]
 
 

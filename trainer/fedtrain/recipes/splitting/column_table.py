@@ -15,7 +15,7 @@ def tabulate_columns(table: Table) -> list[str]:
     rows = [("column", "distinct values", "first value")]
     for name, cells in list(table.items())[:MAX_SHOWN]:
         values = [str(one) for one in map(restore_value, cells) if one not in (None, "")]
-        distinct = f"{len(set(values)):,} in {len(cells):,}"
+        distinct = f"{len(set(values)):,} in {len(cells):,}" if cells else "not readable"
         first = _shorten(values[0], _LONGEST_VALUE) if values else ""
         rows.append((_shorten(name, MAX_NAME_LENGTH), distinct, first))
     width = max(len(name) for name, _, _ in rows)

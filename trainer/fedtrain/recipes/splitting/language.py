@@ -3,6 +3,8 @@
 import re
 
 _WORD = re.compile(r"[^\W\d_]+")
+_CONTRACTION = re.compile(r"(?<=\w)['\u2019`\u00b4]ve\b")
+"""The end of "I've" is Turkish for "and"."""
 _HAN = re.compile(r"[\u3400-\u9fff]")
 _KANA_OR_HANGUL = re.compile(r"[\u3041-\u30fa\uac00-\ud7a3]")
 # Frequent words that hardly any other language has, and those that English does not have.
@@ -27,7 +29,7 @@ class LanguageCount:
         self._letters = self._han = self._kana_or_hangul = 0
 
     def add(self, text: str) -> None:
-        words = _WORD.findall(text[:SAMPLE_CHARACTERS].lower())
+        words = _WORD.findall(_CONTRACTION.sub(" have", text[:SAMPLE_CHARACTERS].lower()))
         self._words += len(words)
         self._english += sum(word in ENGLISH for word in words)
         self._foreign += sum(word in FOREIGN or not word.isascii() for word in words)

@@ -16,10 +16,14 @@ from fedtrain.recipes.splitting.discovery import SplitError
 
 _MOST_SHOWN = 10
 _TEST_NAME = re.compile(r"(?i)(?<![a-z])(test|dev|valid|validation)(set)?(?![a-z])")
+_SPLIT_NAME = re.compile(rf"{_TEST_NAME.pattern}|(?<![a-z])train(ing)?(set)?(?![a-z])")
 
 
 def list_files(request: SplitRequest, notes: list[str]) -> SplitRequest:
-    """The request with the files of each folder in its place. Raises SplitError."""
+    """The request with the files of each folder in its place, and with the owners of test files.
+
+    Raises SplitError.
+    """
     tests = {Path(name).resolve() for name in request.test_files}
     paths: list[Path] = []
     for given in map(Path, request.files):
@@ -27,7 +31,8 @@ def list_files(request: SplitRequest, notes: list[str]) -> SplitRequest:
     [(commonest, count)] = Counter(path.resolve() for path in paths).most_common(1)
     if count > 1:
         raise SplitError(f"{commonest} is given {count} times; name each file once")
-    request = replace(request, files=list(map(str, paths)))
+    request = _pair_test_files(replace(request, files=list(map(str, paths))), notes)
+    paths = list(map(Path, request.files))
     if request.splits_by_file and len(paths) > MAX_PARTICIPANTS:
         raise SplitError(
             f"{len(paths):,} files would make more than {MAX_PARTICIPANTS} participants; name "
@@ -36,17 +41,67 @@ def list_files(request: SplitRequest, notes: list[str]) -> SplitRequest:
     for path in paths:
         if len(paths) > 1 and _TEST_NAME.search(path.name):
             notes.append(mark_warning(f"{path} is trained on; to test on it, name it with --test"))
-    if request.splits_by_file and tests:
-        notes.append("The records of --test are dealt out to all participants.")
+    shared = [name for name in request.test_files if name not in request.test_owners]
+    if request.splits_by_file and shared:
+        notes.append(
+            f"The records of {', '.join(shared)} are dealt out to all participants. If a test file "
+            f"is one member's own, name it after that member's file, as in {_name_test(paths[0])}."
+        )
     return request
 
 
+def _name_test(path: Path) -> str:
+    return f"{_find_title(path)}-test{strip_compression(path).suffix}"
+
+
+def _pair_test_files(request: SplitRequest, notes: list[str]) -> SplitRequest:
+    """Files that are neither members nor their pooled baseline have only common test files."""
+    if not request.splits_by_file and not (request.participants == 1 and len(request.files) > 1):
+        return request
+    trained = [name for name in request.files if not _TEST_NAME.search(Path(name).name)]
+    unflagged = [name for name in request.files if name not in trained]
+    owners = {name: own for name in unflagged if (own := _find_namesake(name, trained))}
+    files = [name for name in request.files if name not in owners]
+    tests = list(dict.fromkeys([*request.test_files, *owners]))
+    for name in request.test_files:
+        if own := _find_namesake(name, trained) or _find_neighbor(name, files):
+            owners[name] = own
+    notes += [f"{name} has the test records of {own}." for name, own in owners.items()]
+    return replace(request, files=files, test_files=tests, test_owners=owners)
+
+
+def _find_namesake(test: str, files: Sequence[str]) -> str | None:
+    """The only file with the same name but for words such as train and test."""
+    title = _find_title(Path(test)).casefold()
+    alike = [name for name in files if _find_title(Path(name)).casefold() == title]
+    return alike[0] if len(alike) == 1 else _find_neighbor(test, alike)
+
+
+def _find_neighbor(test: str, files: Sequence[str]) -> str | None:
+    """The only file in or below the folder of `test`."""
+    folder = Path(os.path.abspath(test)).parent
+    near = [name for name in files if Path(os.path.abspath(name)).is_relative_to(folder)]
+    return near[0] if len(near) == 1 else None
+
+
+def _find_title(path: Path) -> str:
+    """`north` for north.csv, north_test.csv and north/train.csv."""
+    return _strip_split(strip_compression(path).stem) or Path(os.path.abspath(path)).parent.name
+
+
+def _strip_split(stem: str) -> str:
+    return "-".join(re.findall(r"[^\W_]+", _SPLIT_NAME.sub("", stem)))
+
+
 def name_files(files: Sequence[str]) -> list[str]:
-    """Each file's name without extensions, or that of its folder if others have the same name."""
+    """Each file's name without extensions, or that of its folder if it is `train` or not unique."""
     paths = [Path(os.path.abspath(name)) for name in files]
     stems = [strip_compression(path).stem for path in paths]
     pairs = zip(paths, stems, strict=True)
-    return [stem if stems.count(stem) == 1 else path.parent.name for path, stem in pairs]
+    return [
+        path.parent.name if stems.count(stem) > 1 or stem.lower() == "train" else stem
+        for path, stem in pairs
+    ]
 
 
 def _list_folder(folder: Path, tests: set[Path], notes: list[str]) -> list[Path]:
