@@ -14,11 +14,12 @@ MODULE = sys.orig_argv[sys.orig_argv.index("-m") + 1] if "-m" in sys.orig_argv e
 
 
 def time_calls(owner: type, method: str) -> None:
-    inner, name = getattr(owner, method), json.loads(os.environ["FEDTRAIN_TASK"])["participant"]
+    inner = getattr(owner, method)
 
     def outer(*arguments: Any, **options: Any) -> Any:
         began = time.time()
         result = inner(*arguments, **options)
+        name = json.loads(os.environ["FEDTRAIN_TASK"])["participant"]
         with open(os.environ["BENCH_NOTES"], "a") as file:
             file.write(json.dumps([name, method, began, time.time()]) + "\n")
         return result
@@ -36,7 +37,7 @@ if MODULE == "fedtrain.aggregation":
         return aggregate(*arguments, **options)
 
     engine.aggregate = aggregate_later
-elif MODULE == "fedtrain.recipes.sft":
+elif MODULE in ("fedtrain.recipes.sft", "fedtrain.recipes.fork_server"):
     from fedtrain.participant.round import Round
     from fedtrain.recipes.training.ordinary import OrdinaryLoop
 

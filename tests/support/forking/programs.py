@@ -46,6 +46,7 @@ _MODULES = {
     "fedtrain.aggregation": "numpy",
     "fedtrain.export": "numpy",
     "fedtrain.sealing": "numpy",
+    "fedtrain.recipes.fork_server": "recipes",
     "fedtrain.recipes.prediction": "recipes",
     "fedtrain.recipes.sft": "recipes",
     "fedtrain.recipes.text_classification": "recipes",

@@ -14,6 +14,8 @@ UNUSED = ("scipy",)
 """Transformers imports these if they are installed, but needs them for no language model."""
 UNUSED_FOR_TEXT = (*UNUSED, "torchvision")
 
+_is_wrapped = False
+
 
 @contextlib.contextmanager
 def hide_packages(*names: str) -> Iterator[None]:
@@ -45,14 +47,22 @@ def import_quickly(hide: Sequence[str] = UNUSED_FOR_TEXT) -> Iterator[None]:
 def exit_quickly() -> Iterator[None]:
     """Wrap a whole program. If it succeeds, Python skips freeing its objects one by one.
 
-    Python still waits for threads, and runs the exit handlers that the block has registered.
+    Python still waits for threads, and runs the exit handlers that the block has registered. If
+    two blocks are nested, only the outer one counts.
     """
+    global _is_wrapped
+    if _is_wrapped:
+        yield
+        return
+    _is_wrapped = True
     atexit.register(_exit_now)  # the first handler runs last
     try:
         yield
     except BaseException:
         atexit.unregister(_exit_now)
         raise
+    finally:
+        _is_wrapped = False
 
 
 def _exit_now() -> None:

@@ -101,6 +101,16 @@ FLUSH_ENV = "FEDTRAIN_FLUSH"
 """Whether participants flush an update to disk before they report it. `fedtrain run` sets it to 0,
 because one machine runs the whole training; otherwise it is unset."""
 
+MARKER_ENV = "FEDTRAIN_LOCAL"
+"""Without Kubernetes, the mark by which `fedtrain run` or an agent finds a task's processes."""
+
+FORK_SERVERS_ENV = "FEDTRAIN_FORK_SERVERS"
+"""The descriptor of a socket on which `fedtrain.launch` can ask `fedtrain run` to fork a recipe.
+The command does not get this variable."""
+
+FORK_MESSAGE_BYTES = 2**20
+"""The most that a message about a fork may have; Linux itself allows only a fifth by default."""
+
 GRACE_ENV = "FEDTRAIN_GRACE"
 """Seconds between SIGTERM and SIGKILL, the pod's termination grace period; 30 if unset. Without
 Kubernetes, a task has this long if its agent or `fedtrain run` stops, and may have less otherwise.

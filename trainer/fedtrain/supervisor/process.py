@@ -9,6 +9,7 @@ import ctypes
 import os
 import shutil
 import signal
+import socket
 import tempfile
 import threading
 import time
@@ -16,7 +17,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, Self
 
-from fedtrain.contract import GRACE_ENV, OUTCOME_ENV, TIME_IS_UP, limit_saving
+from fedtrain.contract import FORK_SERVERS_ENV, GRACE_ENV, OUTCOME_ENV, TIME_IS_UP, limit_saving
+from fedtrain.supervisor.fork_client import Fork, request_fork
 from fedtrain.supervisor.heartbeat import Beat, read_beats
 from fedtrain.supervisor.outcome import Outcome, read_outcomes, was_published
 
@@ -54,15 +56,13 @@ class ProcessGroup:
         for number in (signal.SIGTERM, signal.SIGINT):
             self._previous[number] = signal.signal(number, self._handle_signal)
         self._previous[TIME_IS_UP] = signal.signal(TIME_IS_UP, lambda *_: self._give_up_saving())
-        with contextlib.suppress(OSError, AttributeError):
-            # PID 1 inherits orphaned processes anyway; any other process must become a subreaper.
-            ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+        adopt_orphans()
         return self
 
     def __exit__(self, *exception: object) -> None:
         if self._grace_timer is not None:
             self._grace_timer.cancel()
-        _kill_descendants()
+        kill_descendants()
         if self._reader is not None:
             self._reader.join(timeout=1.0)
         for number, handler in self._previous.items():
@@ -77,34 +77,41 @@ class ProcessGroup:
         """
         if self.forwarded_signal:
             return -self.forwarded_signal
-        actions = []
+        stderr = 2
         if not os.isatty(2):
-            ours, theirs = os.pipe()
-            actions = [(os.POSIX_SPAWN_DUP2, theirs, 2)]
+            ours, stderr = os.pipe()
             self._reader = threading.Thread(target=self._copy_stderr, args=(ours,), daemon=True)
             self._reader.start()
         try:
-            self._pid = os.posix_spawnp(
-                command[0],
-                command,
-                self._environment,
-                file_actions=actions,
-                setpgroup=0,
-                # Python ignores SIGPIPE; the command must not inherit this setting.
-                setsigdef=[signal.SIGPIPE],
-            )
+            fork = self._request_fork(command, stderr)
+            self._pid = fork.pid if fork else self._spawn(command, stderr)
         finally:
-            if actions:
-                os.close(theirs)
+            if stderr != 2:
+                os.close(stderr)
         self._forward_signal()  # forward a signal that came while the command started
-        while True:
-            pid, status = os.waitpid(-1, 0)
-            if pid == self._pid:
-                break
-        self._pid, code = 0, os.waitstatus_to_exitcode(status)
+        code = fork.wait() if fork else wait_for_child(self._pid)
+        self._pid = 0
         if signal.SIGTERM in (self.forwarded_signal, -code) and self._ask_ranks_to_save():
             self._wait_for_saving_ranks()
         return code
+
+    def _request_fork(self, command: list[str], stderr: int) -> Fork | None:
+        descriptor = self._environment.pop(FORK_SERVERS_ENV, None)
+        if descriptor is None:
+            return None
+        with socket.socket(fileno=int(descriptor)) as servers:
+            return request_fork(servers, command, self._environment, stderr, self._signaled.is_set)
+
+    def _spawn(self, command: list[str], stderr: int) -> int:
+        return os.posix_spawnp(
+            command[0],
+            command,
+            self._environment,
+            file_actions=[] if stderr == 2 else [(os.POSIX_SPAWN_DUP2, stderr, 2)],
+            setpgroup=0,
+            # Python ignores SIGPIPE; the command must not inherit this setting.
+            setsigdef=[signal.SIGPIPE],
+        )
 
     @property
     def prefix(self) -> Path | None:
@@ -207,7 +214,21 @@ def _send(pid: int, number: int) -> bool:
     return True
 
 
-def _kill_descendants() -> None:
+def adopt_orphans() -> None:
+    """Become the parent of all descendants that lose theirs, as PID 1 is anyway."""
+    with contextlib.suppress(OSError, AttributeError):
+        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+
+
+def wait_for_child(pid: int) -> int:
+    """Reap children until `pid` has ended; return its exit code, or minus the fatal signal."""
+    while True:
+        ended, status = os.waitpid(-1, 0)
+        if ended == pid:
+            return os.waitstatus_to_exitcode(status)
+
+
+def kill_descendants() -> None:
     """Kill all processes that the command left, as the kernel does at the end of a container."""
     for _ in range(100):
         try:

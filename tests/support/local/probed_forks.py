@@ -1,0 +1,117 @@
+"""Runs small programs in place of the SFT recipe, as forks of a real server or as new processes."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+from fedoperator.runtime import processes
+from fedoperator.runtime.fork_servers import ForkServers
+from tests.support.forking.programs import REAL
+from tests.support.local.federation import PATHS
+
+_HOOKS = """
+import importlib, os, sys, threading, time
+from importlib.util import spec_from_file_location
+
+class Finder:
+    def find_spec(self, name, path, target=None):
+        if name == "torch.cuda.graphs":  # `torch.cuda` is being imported, and has called nothing
+            for call in ("_cuda_getDeviceCount", "_cuda_init"):
+                if hasattr(sys.modules["torch._C"], call):
+                    note_calls(sys.modules["torch._C"], call)
+        if name == "fedtrain.recipes.sft.__main__":
+            return spec_from_file_location(name, os.environ["FEDTRAIN_PROGRAM"])
+
+def note_calls(module, name):
+    call = getattr(module, name)
+    setattr(module, name, lambda: gpu_calls.append(name) or call())
+
+def note_read(self, name, read=os._Environ.__getitem__):
+    variables_read.add(os.fsdecode(name))
+    return read(self, name)
+
+sys.meta_path.insert(0, Finder())
+variables_read = set()
+gpu_calls = []
+if "fedtrain.recipes.sft" in sys.orig_argv:
+    print("a library warns", file=sys.stderr)
+if "fedtrain.recipes.fork_server" in sys.orig_argv:
+    os._Environ.__getitem__ = note_read
+    with open("servers", "a") as file:
+        print(os.getpid(), file=file)
+    exec(os.environ.get("IN_SERVER", ""))
+"""
+
+_LAUNCHER = """
+import os, sys
+from fedtrain.supervisor.process import ProcessGroup
+
+with ProcessGroup(dict(os.environ)) as group:
+    code = group.run([sys.executable, "-u", "-m", "fedtrain.recipes.sft", "--lora"])
+    print("exit", code, repr(group.tail()[-30:]))
+"""
+
+_PRELUDE = """
+import json, os, signal, subprocess, sys, time
+
+def report(**values):
+    path = os.environ["FEDTRAIN_PROGRAM"] + ".json"
+    with open(path + ".new", "w") as file:
+        json.dump(values | {"is_fork": "fedtrain.recipes.fork_server" in sys.orig_argv}, file)
+    os.rename(path + ".new", path)
+"""
+
+
+class Task:
+    """A launcher whose program may call `report(NAME=VALUE)`."""
+
+    def __init__(self, launcher: subprocess.Popen[bytes], program: Path, marker: str) -> None:
+        self.launcher, self.marker = launcher, marker
+        self.report_file = program.with_name(f"{program.name}.json")
+        self._log = program.with_suffix(".log")
+
+    def read_log(self) -> str:
+        """Wait for the launcher. Its last line has the program's exit code and last words."""
+        assert self.launcher.wait(120) == 0, self._log.read_text()
+        return self._log.read_text()
+
+    def read_report(self) -> dict[str, Any]:
+        log = self.read_log()
+        assert self.report_file.exists(), log
+        return json.loads(self.report_file.read_text())
+
+
+class ProbedForks:
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.marker = folder, str(folder / "children")
+        self.servers = ForkServers(self.marker)
+        (folder / "sitecustomize.py").write_text(_HOOKS)
+        (folder / "servers").touch()
+        self._count = 0
+        self._environment = os.environ | REAL | {"OMP_NUM_THREADS": "1"}
+        self._environment["PYTHONPATH"] = os.pathsep.join([PATHS, str(folder)])
+
+    def start(self, code: str, *, forks: bool = True, **variables: str) -> Task:
+        self._count += 1
+        program = self.folder / f"task{self._count}.py"
+        program.write_text(_PRELUDE + code)
+        command = processes.Command(
+            arguments=[sys.executable, "-c", _LAUNCHER],
+            environment=self._environment | {"FEDTRAIN_PROGRAM": str(program)} | variables,
+            folder=self.folder,
+            log=program.with_suffix(".log"),
+        )
+        marker = f"{self.marker}/{program.stem}"
+        start = self.servers.start_launcher if forks else processes.start
+        return Task(start(command, marker), program, marker)
+
+    def list_servers(self) -> list[int]:
+        """The pids of all servers that have started."""
+        return [int(line) for line in (self.folder / "servers").read_text().split()]
+
+    def close(self) -> None:
+        self.servers.stop()
+        processes.kill(self.marker)
