@@ -5496,14 +5496,16 @@ spec:
                     maximum: 10000000
                     minimum: 1
                     type: integer
-                    description: 'Optimizer steps of each participant in each round. Default: one
-                      epoch.'
+                    description: 'Optimizer steps of each participant in each round. Default: see
+                      `epochs`.'
                   epochs:
                     exclusiveMinimum: true
                     maximum: 1000
                     type: number
-                    description: Passes over the participant's data in each round. With a fraction,
-                      each round continues the pass of the one before it.
+                    description: 'Passes over the participant''s data in each round. With a fraction,
+                      each round continues the pass of the one before it. A round has at least eight
+                      steps if it has that many records. Default: 1, but SFT without privacy.budget
+                      spreads two epochs over all rounds.'
                     minimum: 0
                   duration:
                     maxLength: 24
@@ -5520,8 +5522,8 @@ spec:
                       `pods: Resident`, and at a site `--resident`.'
                   batchSize:
                     default: 8
-                    description: 'Records in one optimizer step, over all processes of a participant.
-                      Default: 8.'
+                    description: 'Largest number of records in an optimizer step, over all processes
+                      of a participant. Default: 8.'
                     maximum: 65536
                     minimum: 1
                     type: integer
@@ -5537,17 +5539,19 @@ spec:
                     maximum: 1
                     type: number
                     description: Peak learning rate of AdamW. The default depends on the recipe and
-                      on what it trains, such as 0.0002 for SFT with adapters, and 0.00002 without.
+                      on what it trains. For SFT with adapters, it is 0.004 for a tiny model and 0.0004
+                      from 8B on, or half of that with the schedule Constant. It is 0.0002 with privacy.budget,
+                      and 0.00002 without adapters.
                     minimum: 0
                   schedule:
-                    default: Constant
-                    description: 'How the learning rate falls after the warm-up, over all of spec.rounds.
-                      If you change spec.rounds, later rounds follow the new schedule. Default: Constant.'
                     enum:
                     - Constant
                     - Linear
                     - Cosine
                     type: string
+                    description: 'How the learning rate falls after the warm-up, over all of spec.rounds,
+                      even if you change that. Default: Constant, but Linear where the model''s size
+                      decides the rate.'
                   warmup:
                     default: 0.0
                     description: 'Fraction of the steps (or time) of all rounds in which the learning
@@ -7060,14 +7064,14 @@ spec:
                 description: How much a participant's update counts in the mean of the updates.
                 properties:
                   by:
-                    default: Samples
-                    description: 'What an update is weighted by: the samples or tokens that the script
-                      reports, or Uniform. Default: Samples.'
                     enum:
                     - Samples
                     - Tokens
                     - Uniform
                     type: string
+                    description: 'What an update is weighted by: the samples or tokens that the script
+                      reports, or Uniform. Default: Samples, which a recipe that counts epochs caps
+                      so that small participants count.'
                   max:
                     maximum: 9007199254740991
                     minimum: 1
@@ -8608,8 +8612,8 @@ spec:
             - rule: '!has(self.recipe) || (has(self.adapters) || !has(self.recipe.quantization))'
               message: 4-bit weights cannot be trained; add spec.adapters, or remove it
               fieldPath: .recipe.quantization
-            - rule: '!has(self.recipe) || (!has(self.recipe.duration) || self.weight.by == ''Tokens''
-                || (has(self.privacy) && has(self.privacy.budget)))'
+            - rule: '!has(self.recipe) || (!has(self.recipe.duration) || (has(self.privacy) && has(self.privacy.budget))
+                || (has(self.weight.by) && self.weight.by == ''Tokens''))'
               message: lets a fast participant train more than a slow one; set spec.weight.by to Tokens
               fieldPath: .recipe.duration
             - rule: '!has(self.recipe) || (!has(self.recipe.duration) || !has(self.quorum.deadline)
@@ -8892,7 +8896,8 @@ spec:
               message: SCAFFOLD and FedNova do not work with privacy.budget; use another strategy,
                 such as FedAvg or FedProx
               fieldPath: .strategy.name
-            - rule: '!has(self.privacy) || !has(self.privacy.budget) || self.weight.by != ''Tokens'''
+            - rule: '!has(self.privacy) || !has(self.privacy.budget) || !has(self.weight.by) || self.weight.by
+                != ''Tokens'''
               message: Tokens does not work with privacy.budget, with which participants report only
                 a noisy number of people; use Samples or Uniform
               fieldPath: .weight.by
@@ -8955,8 +8960,8 @@ spec:
               message: is missing; secure aggregation adds integers, whose scale is the bound
               fieldPath: .strategy.normBound
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || (has(self.privacy) &&
-                has(self.privacy.noise) && self.privacy.noise == ''Shared'') || self.weight.by ==
-                ''Uniform'''
+                has(self.privacy.noise) && self.privacy.noise == ''Shared'') || has(self.weight.by)
+                && self.weight.by == ''Uniform'''
               message: secure aggregation needs equal weights; use Uniform
               fieldPath: .weight.by
             - rule: '!has(self.privacy) || !has(self.privacy.keyHolders) || (has(self.privacy) &&
@@ -8987,7 +8992,7 @@ spec:
                 its noise down; remove it
               fieldPath: .strategy.normBound
             - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
-                || (self.weight.by == ''Samples'' && !has(self.weight.max))'
+                || ((!has(self.weight.by) || self.weight.by == ''Samples'') && !has(self.weight.max))'
               message: has no effect with shared noise, where every person counts the same; remove
                 it
               fieldPath: .weight
@@ -9038,9 +9043,8 @@ spec:
                 use it; remove it, and set strategy.learningRate
               fieldPath: .recipe.learningRate
             - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
-                || (!has(self.recipe) || self.recipe.schedule == ''Constant'' || (has(self.evaluation)
-                && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines) || (has(self.personalization)
-                && has(self.personalization.fineTune)))'
+                || (!has(self.recipe) || !has(self.recipe.schedule) || (has(self.evaluation) && has(self.evaluation.baselines)
+                && ''Alone'' in self.evaluation.baselines) || (has(self.personalization) && has(self.personalization.fineTune)))'
               message: with shared noise, a round is one step, so only the baseline Alone and fineTune
                 use it; remove it, and set a constant strategy.learningRate
               fieldPath: .recipe.schedule
@@ -9709,6 +9713,22 @@ spec:
                 type: string
                 description: 'Image of the trainers that name none: the chart''s trainingPods.recipesImage
                   at the start.'
+              recipeDefaults:
+                description: The values of spec.recipe that fedtrain has chosen for SFT, and that
+                  the training keeps.
+                properties:
+                  epochs:
+                    type: number
+                    description: Epochs in each round, if the manifest gives no length.
+                  learningRate:
+                    type: number
+                    description: Peak learning rate of LoRA, if the manifest gives none.
+                  schedule:
+                    type: string
+                    description: Schedule of that rate, if the manifest gives none.
+                    enum:
+                    - Linear
+                type: object
               podDefaults:
                 description: Defaults of the chart that the training keeps once its first pod has
                   succeeded.
@@ -10623,7 +10643,7 @@ spec:
                   properties:
                     type:
                       description: 'Type of the condition: Complete, Failed, Suspended, Blocked, Stalled,
-                        Reconciling, OutputWarning or WeightWarning.'
+                        Reconciling or OutputWarning.'
                       maxLength: 253
                       minLength: 1
                       type: string
@@ -11333,6 +11353,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  width:
+                    type: integer
+                    description: Hidden size of the base model, if the initial model is an adapter.
                   epsilon:
                     type: number
                     description: Privacy budget that each person of the participant has spent in this
@@ -11463,6 +11486,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  width:
+                    type: integer
+                    description: Hidden size of the base model, if the initial model is an adapter.
                   epsilon:
                     type: number
                     description: Privacy budget that each person of the participant has spent in this
@@ -11596,6 +11622,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  width:
+                    type: integer
+                    description: Hidden size of the base model, if the initial model is an adapter.
                   epsilon:
                     type: number
                     description: Privacy budget that each person of the participant has spent in this
@@ -11725,6 +11754,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    width:
+                      type: integer
+                      description: Hidden size of the base model, if the initial model is an adapter.
                     epsilon:
                       type: number
                       description: Privacy budget that each person of the participant has spent in
@@ -11876,6 +11908,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  width:
+                    type: integer
+                    description: Hidden size of the base model, if the initial model is an adapter.
                   epsilon:
                     type: number
                     description: Privacy budget that each person of the participant has spent in this
@@ -12006,6 +12041,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    width:
+                      type: integer
+                      description: Hidden size of the base model, if the initial model is an adapter.
                     epsilon:
                       type: number
                       description: Privacy budget that each person of the participant has spent in
@@ -12150,6 +12188,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  width:
+                    type: integer
+                    description: Hidden size of the base model, if the initial model is an adapter.
                   epsilon:
                     type: number
                     description: Privacy budget that each person of the participant has spent in this
@@ -12367,6 +12408,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    width:
+                      type: integer
+                      description: Hidden size of the base model, if the initial model is an adapter.
                     epsilon:
                       type: number
                       description: Privacy budget that each person of the participant has spent in
@@ -12647,6 +12691,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    width:
+                      type: integer
+                      description: Hidden size of the base model, if the initial model is an adapter.
                     epsilon:
                       type: number
                       description: Privacy budget that each person of the participant has spent in
@@ -12857,6 +12904,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    width:
+                      type: integer
+                      description: Hidden size of the base model, if the initial model is an adapter.
                     epsilon:
                       type: number
                       description: Privacy budget that each person of the participant has spent in
@@ -12990,6 +13040,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    width:
+                      type: integer
+                      description: Hidden size of the base model, if the initial model is an adapter.
                     epsilon:
                       type: number
                       description: Privacy budget that each person of the participant has spent in
@@ -13135,6 +13188,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  width:
+                    type: integer
+                    description: Hidden size of the base model, if the initial model is an adapter.
                   epsilon:
                     type: number
                     description: Privacy budget that each person of the participant has spent in this

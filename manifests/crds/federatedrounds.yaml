@@ -456,6 +456,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  width:
+                    type: integer
+                    description: Hidden size of the base model, if the initial model is an adapter.
                   epsilon:
                     type: number
                     description: Privacy budget that each person of the participant has spent in this
@@ -586,6 +589,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  width:
+                    type: integer
+                    description: Hidden size of the base model, if the initial model is an adapter.
                   epsilon:
                     type: number
                     description: Privacy budget that each person of the participant has spent in this
@@ -719,6 +725,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  width:
+                    type: integer
+                    description: Hidden size of the base model, if the initial model is an adapter.
                   epsilon:
                     type: number
                     description: Privacy budget that each person of the participant has spent in this
@@ -848,6 +857,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    width:
+                      type: integer
+                      description: Hidden size of the base model, if the initial model is an adapter.
                     epsilon:
                       type: number
                       description: Privacy budget that each person of the participant has spent in
@@ -999,6 +1011,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  width:
+                    type: integer
+                    description: Hidden size of the base model, if the initial model is an adapter.
                   epsilon:
                     type: number
                     description: Privacy budget that each person of the participant has spent in this
@@ -1129,6 +1144,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    width:
+                      type: integer
+                      description: Hidden size of the base model, if the initial model is an adapter.
                     epsilon:
                       type: number
                       description: Privacy budget that each person of the participant has spent in
@@ -1273,6 +1291,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  width:
+                    type: integer
+                    description: Hidden size of the base model, if the initial model is an adapter.
                   epsilon:
                     type: number
                     description: Privacy budget that each person of the participant has spent in this
@@ -1490,6 +1511,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    width:
+                      type: integer
+                      description: Hidden size of the base model, if the initial model is an adapter.
                     epsilon:
                       type: number
                       description: Privacy budget that each person of the participant has spent in
@@ -1770,6 +1794,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    width:
+                      type: integer
+                      description: Hidden size of the base model, if the initial model is an adapter.
                     epsilon:
                       type: number
                       description: Privacy budget that each person of the participant has spent in
@@ -1980,6 +2007,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    width:
+                      type: integer
+                      description: Hidden size of the base model, if the initial model is an adapter.
                     epsilon:
                       type: number
                       description: Privacy budget that each person of the participant has spent in
@@ -2113,6 +2143,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    width:
+                      type: integer
+                      description: Hidden size of the base model, if the initial model is an adapter.
                     epsilon:
                       type: number
                       description: Privacy budget that each person of the participant has spent in
@@ -2258,6 +2291,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  width:
+                    type: integer
+                    description: Hidden size of the base model, if the initial model is an adapter.
                   epsilon:
                     type: number
                     description: Privacy budget that each person of the participant has spent in this

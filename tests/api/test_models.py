@@ -291,5 +291,5 @@ def test_null_means_left_out_except_where_it_is_a_choice(a_training) -> None:
     document = a_training(weight=None, retries=None, security={"runAsUser": None, "fsGroup": 7})
     assert validate.check_training(None, document) == []
     spec = TrainingSpec.model_validate(document["spec"])
-    assert (spec.weight.by, spec.retries) == ("Samples", 2)
+    assert (spec.weight.unit, spec.retries) == ("Samples", 2)
     assert spec.to_dict()["security"] == {"runAsUser": None, "runAsGroup": 65532, "fsGroup": 7}

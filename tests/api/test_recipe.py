@@ -49,7 +49,7 @@ def test_tuning_values_become_parameters_with_defaults(a_training):
     spec = TrainingSpec.model_validate(a_training(rounds=4, **with_recipe())["spec"])
     assert spec.script_parameters == {
         "rounds": 4,
-        "epochs": 1.0,
+        "epochs": 0.5,
         "batchSize": 8,
         "learningRate": 2e-5,
         "maxLength": 8192,
@@ -60,7 +60,7 @@ def test_tuning_values_become_parameters_with_defaults(a_training):
         "fsdp": False,
     }
     lora = TrainingSpec.model_validate(a_training(**FULL)["spec"]).script_parameters
-    assert (lora["steps"], lora["learningRate"]) == (10, 2e-4)
+    assert (lora["steps"], lora["learningRate"]) == (10, 4e-4)
     assert not {"epochs", "microBatchSize", "systemPrompt"} & lora.keys()
 
 

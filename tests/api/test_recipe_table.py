@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from fedoperator.api import recipe_labels
 from fedoperator.api.codegen import crd
-from fedoperator.api.training import TrainingSpec
+from fedoperator.api.status import TrainingStatus
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.api.validation import immutability, validate
 from fedtrain.contract import RECIPE_OPTIONS, RECIPES, normalize_label
 from tests.support.api import validation_parity
@@ -52,7 +53,10 @@ def test_a_released_manifest_gives_the_same_words_and_parameters(released) -> No
     spec = TrainingSpec.model_validate(released["spec"])
     trainers = map(spec.trainer_for, spec.participants)
     assert [[*one.command, *one.args] for one in trainers] == released["words"]
-    assert json.dumps(spec.script_parameters) == json.dumps(released["parameters"])
+    identity = {"name": "notes", "namespace": "default", "uid": "1", "generation": 1}
+    started = Training(**identity, spec=spec, status=TrainingStatus(round=1))
+    parameters = started.effective_spec.script_parameters
+    assert json.dumps(parameters) == json.dumps(released["parameters"])
     assert spec.recipe.to_dict() == released["spec"]["recipe"]
 
 

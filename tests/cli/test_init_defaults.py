@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from fedoperator.api.training import TrainingSpec
 from fedoperator.cli.commands.init import document
 from fedtrain.files import hub_download
 from tests.support.init_command import _in_empty_folder, init, read_records, read_spec, stay_offline
@@ -121,9 +122,9 @@ def test_with_a_budget_no_metric_is_named_because_the_scores_stay_private(init):
 
 @pytest.mark.parametrize(
     ("flags", "every", "weight"),
-    [([], 3, None), (["--rounds=2"], 2, None), (["--epochs=5"], 3, {"by": "Uniform"})],
+    [([], 3, "Samples"), (["--rounds=2"], 2, "Samples"), (["--epochs=5"], 3, "Balanced")],
 )
 def test_a_classifier_gets_a_curve_and_counts_size_once(init, flags, every, weight):
     init(write_records({"text": f"case {n}", "label": "AB"[n % 2]} for n in range(30)), *flags)
     assert read_spec()["evaluation"]["every"] == every
-    assert read_spec().get("weight") == weight
+    assert TrainingSpec.model_validate(read_spec()).weighting == weight

@@ -10,14 +10,14 @@ import numpy as np
 import pytest
 
 from fedtrain import Round
-from fedtrain.contract import SCRATCH_ENV, count_drawn, history
+from fedtrain.contract import BASE_ENV, DATA_ENV, SCRATCH_ENV, count_drawn, count_steps, history
 from fedtrain.participant.exchange_store import Store
 from fedtrain.recipes.sft.objective import NextTokenObjective
 from fedtrain.recipes.training import context, time_limit
 from fedtrain.recipes.training.batches import RoundBatches
 from fedtrain.supervisor import task_warnings
 from tests.support.privacy.hospital import BUDGET
-from tests.support.recipes.sft import Site
+from tests.support.recipes.sft import Site, distance, write_script
 
 pytestmark = pytest.mark.thorough
 
@@ -59,6 +59,43 @@ def test_the_slices_of_all_rounds_and_ranks_are_whole_epochs():
             for batch in RoundBatches(records=records, batch_size=batch_size, seed=7, **share):
                 seen.update(batch["input_ids"].flatten().tolist())
         assert seen == dict.fromkeys(range(size), epochs)
+
+
+def test_a_round_of_epochs_spreads_its_records_evenly_and_resumes_anywhere():
+    generator = random.Random(0)
+    for _ in range(200):
+        count, batch_size, world = (generator.randint(1, most) for most in (99, 16, 5))
+        records = [{"input_ids": [n], "labels": [n]} for n in range(count)]
+        steps = count_steps(count, batch_size)
+        sizes = {"count": count, "batch_size": batch_size, "steps": steps}
+        whole = RoundBatches(records=records, seed=7, **sizes)
+
+        def list_steps(done, whole=whole, world=world):
+            ranks = (replace(whole, rank=rank, world=world, done=done) for rank in range(world))
+            return [
+                sorted(n for batch in step for n in batch["input_ids"].flatten().tolist())
+                for step in zip(*ranks, strict=True)
+            ]
+
+        taken, done = list_steps(0), generator.randint(0, steps)
+        sizes = list(map(len, taken))
+        assert len(taken) >= min(count, 8)
+        assert max(sizes) <= min(batch_size, min(sizes) + 1)
+        assert sorted(itertools.chain(*taken)) == list(range(count))
+        assert list_steps(done) == taken[done:]
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("fsdp", [False, True], ids=["ddp", "fsdp"])
+def test_the_floor_of_steps_works_with_more_ranks_than_records_in_a_batch(site, fsdp):
+    site.begin("--lora")
+    site.run(one := site.task(epochs=1 / 3))
+    two = site.task(1, 2, epochs=1 / 3, fsdp=fsdp)
+    env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}
+    ended = site.exchange.run(write_script(site), two, processes=2, arguments=site.words, env=env)
+    assert ended.code == 0, ended.log
+    assert site.exchange.receipt(two).steps == len(take_seen(site)) == 8
+    assert distance(site.update(two), site.update(one)) < 1e-3
 
 
 @pytest.mark.parametrize("resident", [True, False], ids=["resident", "per round"])

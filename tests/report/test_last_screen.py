@@ -161,7 +161,8 @@ def find_problems(spec):
     ("spec", "advised"),
     [
         ({}, "personalization weight"),
-        ({"recipe": RECIPE}, "personalization weight"),
+        ({"recipe": RECIPE}, "personalization"),
+        ({"recipe": RECIPE | {"steps": 8}}, "personalization weight"),
         (TUNED, "weight"),
         ({"strategy": {"name": "Median"}}, "personalization"),
         ({"stop": {"metric": "accuracy", "target": 0.99}}, "personalization weight"),

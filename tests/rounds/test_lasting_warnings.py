@@ -61,7 +61,6 @@ def with_condition(kind, reason):
 
 
 STATUSES = {
-    "UnequalWeights": with_condition("WeightWarning", "UnequalWeights"),
     "OutputWarning": with_condition("OutputWarning", "OutputExists"),
     "TargetUnconfirmed": lambda status: status.replace(unconfirmed_target="south has no score"),
     "NothingRanked": lambda status: status.replace(result=None),

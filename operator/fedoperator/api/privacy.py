@@ -146,8 +146,8 @@ RULES = (
     ),
     _with_budget(
         "weight.by",
-        "self.weight.by != 'Tokens'",
-        lambda spec: spec.weight.by != "Tokens",
+        "!has(self.weight.by) || self.weight.by != 'Tokens'",
+        lambda spec: spec.weight.unit != "Tokens",
         "Tokens does not work with privacy.budget, with which participants report only a noisy "
         "number of people; use Samples or Uniform",
     ),

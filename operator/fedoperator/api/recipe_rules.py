@@ -165,8 +165,9 @@ RULES = (
     ),
     _with_recipe(
         "recipe.duration",
-        f"!has(self.recipe.duration) || self.weight.by == 'Tokens' || {_HAS_BUDGET}",
-        lambda spec: bool(not spec.recipe.duration or spec.weight.by == "Tokens" or spec.budget),
+        f"!has(self.recipe.duration) || {_HAS_BUDGET} || "
+        "(has(self.weight.by) && self.weight.by == 'Tokens')",
+        lambda spec: bool(not spec.recipe.duration or spec.weight.unit == "Tokens" or spec.budget),
         "lets a fast participant train more than a slow one; set spec.weight.by to Tokens",
     ),
     _with_recipe(

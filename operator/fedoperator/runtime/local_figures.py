@@ -109,7 +109,7 @@ def _read_participant(
     records = {
         column: count
         for column, line in lines.items()
-        if (count := count_records(line.get("samples"), spec.weight.by, is_recipe=is_recipe))
+        if (count := count_records(line.get("samples"), spec.weight.unit, is_recipe=is_recipe))
     }
     has_model = "adapted" not in errors and model.is_dir()
     return LocalFigures(

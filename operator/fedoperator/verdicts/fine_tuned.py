@@ -69,7 +69,7 @@ def list_scores(spec: TrainingSpec, record: FederatedRound) -> dict[str, OwnScor
         task = tuned.get(name)
         evaluation = evaluated.get(name, TaskStatus())
         samples = (task or evaluation).samples
-        count = count_records(samples, spec.weight.by, is_recipe=spec.recipe is not None)
+        count = count_records(samples, spec.weight.unit, is_recipe=spec.recipe is not None)
         scores[name] = OwnScores(
             together=drop_memorization(task.before if task else evaluation.metrics),
             adapted=task.metrics if task else {},

@@ -33,4 +33,4 @@ def _may_weigh_equally(spec: TrainingSpec) -> bool:
         return False
     if spec.recipe is not None and spec.recipe.duration:  # which needs weights by tokens
         return False
-    return spec.weight.by != "Uniform" and spec.strategy.info.uses_weights
+    return spec.weighting in ("Samples", "Tokens") and spec.strategy.info.uses_weights

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
 
+from fedtrain.contract.adapter_width import report_width
 from fedtrain.contract.counts import find_counts_file
 from fedtrain.contract.result_warnings import WARNING_KEY
 from fedtrain.contract.roles import Product, Role
@@ -154,8 +155,8 @@ _RESULT_FIELDS: Mapping[Role, tuple[str, ...]] = {
 
 def parse_result(role: Role, text: str, folder: Path | None = None) -> dict[str, Any]:
     """Read a participant's result from its receipt, or from the manifest if it made the initial
-    model. With its `folder`, the result also says whether it has counts. Raises ValueError if
-    `text` is neither."""
+    model. With its `folder`, the result also says whether it has counts, or how wide the model is.
+    Raises ValueError if `text` is neither."""
     try:
         document = json.loads(text)
     except RecursionError as error:
@@ -165,6 +166,8 @@ def parse_result(role: Role, text: str, folder: Path | None = None) -> dict[str,
     result = {name: document[name] for name in _RESULT_FIELDS[role] if name in document}
     if folder and role.traits.product is Product.METRICS and find_counts_file(folder):
         result["counts"] = True
+    if folder and role is Role.INIT:
+        result |= report_width(folder)
     return result
 
 
@@ -184,7 +187,7 @@ class Message:
             with secure aggregation meanNorm, the L2 norm of the mean. So that a thousand fit,
             `verdicts` has one character for each candidate: a dot if it was accepted, otherwise a
             key of `reasons`. TRAIN adds the minimum and the colluders of a roster for shared noise,
-            and INIT may add `withoutNoise: true`.
+            and INIT may add `withoutNoise: true` and the `width` of an adapter's model.
     """
 
     reason: str = "Completed"

@@ -4,8 +4,14 @@ The API's schema and rules, the aggregator and the participants all read this ta
 is implemented in a module of `fedtrain.strategies`.
 """
 
-from collections.abc import Callable, Mapping
+import bisect
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+
+BALANCED = "Balanced"
+"""The default weights of a recipe that counts epochs. A manifest cannot name them."""
+_ENOUGH_RECORDS = 32
+"""With fewer, a participant hardly fills a round's steps, so its update is mostly noise."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +128,29 @@ CUSTOM_STRATEGY = "Custom"
 def strategy_info(name: str) -> StrategyInfo:
     """The table's entry for a strategy; Custom or one of a newer version has none of the traits."""
     return STRATEGIES.get(name, StrategyInfo())
+
+
+def compute_weights(samples: Sequence[int], by: str, maximum: int | None) -> list[int]:
+    """The weights of a round's updates before normalization. `by` may also be `BALANCED`."""
+    if by == BALANCED:
+        by, maximum = "Samples", _choose_cap(samples)
+    return [compute_weight(count, by, maximum) for count in samples]
+
+
+def _choose_cap(records: Sequence[int]) -> int:
+    """The lowest cap, from `_ENOUGH_RECORDS` on, that costs nobody over 3/K of its share n_k/n.
+
+    With epochs, a participant's size already counts in its number of steps, so weights should be
+    equal. But among K participants, many tiny ones would then dilute the one that has most of the
+    records. So the cap always holds for up to four, and fades with more.
+    """
+    largest, total, count = max(records, default=0), sum(records), len(records)
+
+    def leaves_enough(cap: int) -> bool:
+        capped = sum(min(own, cap) for own in records)
+        return cap * total * count >= (count - 3) * largest * capped
+
+    return bisect.bisect_left(range(largest), True, lo=_ENOUGH_RECORDS, key=leaves_enough)
 
 
 def compute_weight(samples: int, by: str, maximum: int | None) -> int:

@@ -239,7 +239,7 @@ class AggregateTask:
         download: how the global model's step is encoded in a patch, or None for no patches.
         precision: the arithmetic of the sum, "Float32", "Float64" or "Exact".
         shards: number of processes that share the work, indexed by JOB_COMPLETION_INDEX.
-        weight, weight_max: "Samples", "Tokens" or "Uniform", and the most that one update counts.
+        weight, weight_max: how `compute_weights` weights the updates, and the most that one counts.
         missing: participants whose termination message was lost; the aggregator reports for them.
         keep_globals, keep_updates: number of latest rounds whose models and updates are kept.
         keep: folders of global models that are never deleted.

@@ -124,7 +124,7 @@ def _fill_column(
             metrics = drop_ties(metrics)
         metrics = size_limit.select_metrics(spec, metrics, limit)
         records = {name: count for name, count in (row.records or {}).items() if name != column}
-        count = count_records(task.samples, spec.weight.by, is_recipe=spec.recipe is not None)
+        count = count_records(task.samples, spec.weight.unit, is_recipe=spec.recipe is not None)
         if metrics and count:
             records[column] = count
         filled.append(row.replace(**{column: metrics}, missing=missing, records=records or None))

@@ -19,6 +19,7 @@ from fedtrain.contract import (
     ImportTask,
     Message,
     add_history,
+    report_width,
 )
 from fedtrain.errors import DataError
 from fedtrain.files import codecs, model_config, model_history, name_patterns
@@ -46,7 +47,7 @@ def import_model(task: ImportTask, root: Path, algorithm: str = "sha256") -> Mes
         log(f"{task.output} is already published; nothing to do")
     manifest = Manifest.from_json(text)
     result = {"digest": manifest.digest, "size": manifest.size}
-    result |= model_history.report_history(folder)
+    result |= model_history.report_history(folder) | report_width(folder)
     return Message(message=f"imported {task.source} as {task.output}", result=result)
 
 

@@ -19,6 +19,7 @@ from fedtrain.contract import (
     ImportTask,
     Message,
     add_history,
+    report_width,
 )
 from fedtrain.contract.spending import add_spending, list_spending
 from fedtrain.errors import DataError
@@ -51,7 +52,7 @@ def copy_model(task: ContinueTask, root: Path) -> Message:
             raise DataError("EarlierModelDamaged", message) from error
     manifest = Manifest.from_json(text)
     result = {"digest": manifest.digest, "size": manifest.size, "base_model": manifest.base_model}
-    result |= model_history.report_history(folder)
+    result |= model_history.report_history(folder) | report_width(folder)
     return Message(message=f"copied the final model of {task.earlier}", result=result)
 
 

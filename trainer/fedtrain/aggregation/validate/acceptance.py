@@ -5,11 +5,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Self
 
+from fedtrain import contract
 from fedtrain.aggregation.shard_report import Claim, PassReport, Rejection
 from fedtrain.aggregation.storage.tile_hashes import digest_from_tiles
 from fedtrain.aggregation.validate.verdicts import Verdicts, VerdictsError
 from fedtrain.common.job_log import log
-from fedtrain.contract import AggregateTask, compute_weight
+from fedtrain.contract import AggregateTask
 from fedtrain.errors import ContractError
 from fedtrain.files.layout import TensorType
 from fedtrain.files.manifest import Accepted, Rejected
@@ -103,8 +104,8 @@ def check_quorum(task: AggregateTask, strategy: Strategy, candidates: Candidates
 def compute_weights(task: AggregateTask, candidates: Candidates) -> list[float]:
     """Return the accepted updates' weights n_k / n, where n is the sum of all n_k.
 
-    n_k is the samples or tokens that participant k has reported, up to `task.weight_max`, or 1 if
-    the weights are Uniform.
+    n_k is the samples or tokens that participant k has reported, as `contract.compute_weights`
+    counts them.
     """
     amounts = _raw_weights(task, candidates)
     total = sum(amounts)
@@ -152,6 +153,6 @@ def list_rejected(candidates: Candidates) -> tuple[Rejected, ...]:
 def _raw_weights(task: AggregateTask, candidates: Candidates) -> list[int]:
     samples = [claim.samples for claim in candidates.accepted]
     try:
-        return [compute_weight(n, task.weight, task.weight_max) for n in samples]
+        return contract.compute_weights(samples, task.weight, task.weight_max)
     except ValueError as error:
         raise ContractError("BadTask", str(error)) from error

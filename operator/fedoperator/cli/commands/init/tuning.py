@@ -11,21 +11,23 @@ import statistics
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from fedoperator.rounds.participants.weight_warning import MAX_RATIO
+from fedoperator.api.recipe_defaults import USUAL_EPOCHS
 from fedtrain.contract import MOST_EPOCHS, RECIPES, SHARED_NOISE_ALONE_ROUNDS, RecipeInfo
+
+PRIVATE_RATE_ANNOTATION = "fedtrain.dev/private-rate"
+"""The learning rate that `site invite --epsilon` writes, which does not know the model."""
 
 _GENERATED_ANSWERS = 100
 """About how many test records SFT answers in an evaluation, at all participants together."""
 FEWEST_CHECKED = 20
 """With fewer test records, the interval of an AUC says almost nothing."""
-_MEASURED_RATE, MEASURED_WIDTH = 0.001, 576
-"""The learning rate of LoRA that suits SmolLM2-135M, and that model's hidden size."""
+_MEASURED_RATE, _MEASURED_WIDTH = 0.001, 576
+"""The constant learning rate of LoRA that suits SmolLM2-135M, and that model's hidden size."""
 _TAGGER_RATE, _TAGGER_WIDTH = 0.0004, 384
 """The same for all weights of a tagger, and MiniLM."""
-UNEQUAL_ROUNDS = 10
-UNEQUAL_RATE_FACTOR = 2
-"""Equal weights dilute a large participant's many steps, and a higher rate makes up for that."""
-_FINE_TUNING_EPOCHS = 2
+_GENERATION_ROUNDS = 4
+_SHORT_ROUND, _MOST_ROUNDS = 0.2, 20
+"""The epochs of a round in which participants with different records drift apart only a little."""
 _HEAD_EVALUATION_EVERY = 3
 _HEAD_ROUNDS, _HEAD_STEPS = 30, 20
 FULL_HEAD_RATE = 0.01
@@ -80,36 +82,16 @@ def choose_curve(recipe: str, rounds: int, *, multi_label: bool) -> dict[str, An
     }
 
 
-def choose_rounds(records: Sequence[int], rounds: int, epochs: float) -> int:
-    """A language model's `rounds` of `epochs` each, or more for a small participant's sake."""
-    is_brief_trial = rounds * epochs < 1
-    return UNEQUAL_ROUNDS if are_unequal(records) and not is_brief_trial else rounds
+def choose_short_rounds(epochs: float | None, *, has_label_answers: bool) -> tuple[int, float]:
+    """The rounds of a language model whose participants have records of their own, and the epochs
+    of all rounds together. Free text gets fewer than labels, or the model would memorize it."""
+    epochs = epochs or (MOST_EPOCHS if has_label_answers else USUAL_EPOCHS)
+    return min(max(round(epochs / _SHORT_ROUND), _GENERATION_ROUNDS), _MOST_ROUNDS), epochs
 
 
-def choose_balance(recipe: str, records: Sequence[int], epochs: float) -> dict[str, Any]:
-    """The part of `spec` that serves small participants if all rounds together have `epochs`.
-
-    A large participant takes more steps, so it must not also get more weight. Even then, the shared
-    model may miss a small one's own cases, which fine-tuning learns. That can double the work, so
-    participants of similar size go without it.
-    """
-    spec: dict[str, Any] = {"weight": {"by": "Uniform"}}
-    own_epochs = round(min(epochs, MOST_EPOCHS - epochs), 9)
-    if RECIPES[recipe].generates and are_unequal(records) and own_epochs > 0:
-        parameters = {"epochs": _round_down(own_epochs, digits=3), "schedule": "Linear"}
-        spec["personalization"] = {"fineTune": {"parameters": parameters}}
-    return spec
-
-
-def are_unequal(records: Sequence[int]) -> bool:
-    return max(records) > MAX_RATIO * min(records)
-
-
-def limit_epochs(epochs: float, rounds: int, *, fine_tunes: bool = False) -> float:
-    """The `epochs` of a language model's round, but at most `MOST_EPOCHS` in all `rounds` and the
-    fine-tuning."""
-    most = MOST_EPOCHS - _FINE_TUNING_EPOCHS if fine_tunes else MOST_EPOCHS
-    return _round_down(min(epochs, most / rounds), digits=3)
+def limit_epochs(epochs: float, rounds: int) -> float:
+    """The `epochs` of a language model's round, but at most `MOST_EPOCHS` in all `rounds`."""
+    return _round_down(min(epochs, MOST_EPOCHS / rounds), digits=3)
 
 
 def choose_alone_epochs(rounds: int) -> float:
@@ -118,11 +100,12 @@ def choose_alone_epochs(rounds: int) -> float:
 
 
 def choose_lora_rate(recipe: str, width: int | None) -> float:
-    """A wider model gets a lower rate in proportion, down to the recipe's own default."""
+    """The rate for many passes over a few records, or with noise. A wider model gets a lower one
+    in proportion, down to the recipe's default for a budget."""
     usual = RECIPES[recipe].choose_learning_rate(lora=True)
     if width is None:
         return usual
-    return max(usual, min(_MEASURED_RATE, round(_MEASURED_RATE * MEASURED_WIDTH / width, 4)))
+    return max(usual, min(_MEASURED_RATE, round(_MEASURED_RATE * _MEASURED_WIDTH / width, 4)))
 
 
 def choose_head_rate(labels: int, records: int) -> float:
@@ -196,13 +179,13 @@ def _tune_generation(records: Sequence[int]) -> dict[str, Any]:
 
     A round counts epochs, because with equal steps a small participant would repeat its records.
     """
-    rounds, batch = 4, 8
+    rounds, batch = _GENERATION_ROUNDS, 8
     length = _choose_length(records, batch=batch, most_steps=10)
     epochs = length.get("epochs") or length["steps"] * batch / max(1, statistics.mean(records))
     recipe = {"epochs": limit_epochs(epochs, rounds), "batchSize": batch}
     return {
         "rounds": rounds,
-        "recipe": recipe | {"learningRate": _MEASURED_RATE},
+        "recipe": recipe,
         "adapters": {"aggregation": "Product", "rank": 8},
     }
 

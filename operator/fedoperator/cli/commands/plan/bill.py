@@ -127,7 +127,7 @@ def _add_balance(spec: TrainingSpec, needs: Forecast, given: Inputs, bill: Bill)
     assert spec.recipe is not None
     old = bill.cost
     assert old is not None
-    works, batch = dict(given.works.each), spec.recipe.batch_size
+    works, batch = dict(given.works.each), round_work.count_step_records(spec, given.work)
     # More GPUs than a step can fill would need another batch size.
     most = min(batch, batch * (given.work.record_tokens or spec.recipe.usual_length) // _FEW_TOKENS)
     if bill.waiting and (bill.waiting.share or 0) < _LITTLE_WAITING:
@@ -255,14 +255,21 @@ def _advise_on_batch(spec: TrainingSpec, work: Work) -> Iterator[str]:
     if recipe is None or spec.budget is not None or gpus < 2:
         return
     length = work.record_tokens or min(_USUAL_RECORD_TOKENS, recipe.usual_length)
-    each = recipe.batch_size * length // gpus
-    if each < _FEW_TOKENS:
-        enough = gpus * math.ceil(_ENOUGH_TOKENS / length)
-        yield (
-            f"with records of {length:,} tokens, a step gives each of {gpus} GPUs only {each:,} "
-            f"tokens; use fewer GPUs, or set recipe.batchSize: {enough}, which changes every "
-            "participant's global batch and so the result"
-        )
+    batch = round_work.count_step_records(spec, work)
+    each = batch * length // gpus
+    if each >= _FEW_TOKENS:
+        return
+    enough = gpus * math.ceil(_ENOUGH_TOKENS / length)
+    remedy = (
+        f"set recipe.batchSize: {enough}, which changes every participant's global batch and so "
+        "the result"
+    )
+    if batch < recipe.batch_size:
+        remedy = "fewer rounds, because each spreads its records over at least eight steps"
+    yield (
+        f"with records of {length:,} tokens, a step gives each of {gpus} GPUs only {each:,} "
+        f"tokens; use fewer GPUs, or {remedy}"
+    )
 
 
 def _list_assumptions(spec: TrainingSpec, given: Inputs) -> Iterator[str]:

@@ -23,9 +23,9 @@ def warn_of_many_epochs(spec: TrainingSpec) -> Iterator[str]:
     Steps and durations count as no epochs here, because the number of records is unknown."""
     if spec.fine_tune is None or spec.recipe is None or not spec.recipe.info.generates:
         return
-    shared = 0
+    shared = 0.0
     if spec.budget is None:
-        shared = spec.rounds * spec.script_parameters.get("epochs", 0)
+        shared = spec.rounds * spec.invited_share * spec.script_parameters.get("epochs", 0)
     total = round(shared + spec.fine_tune_parameters.get("epochs", 0), 1)
     if not shared <= MOST_EPOCHS < total:
         return

@@ -5,7 +5,6 @@ from collections.abc import Callable, Iterable, Iterator
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.rounds.output import output_check
-from fedoperator.rounds.participants import weight_warning
 from fedoperator.rounds.scores import target
 from fedoperator.rounds.status.warnings import of_round, of_spec
 from fedoperator.rounds.status.warnings.lasting import (
@@ -20,11 +19,6 @@ from fedoperator.verdicts import direction, result
 def _warn_of_directions(training: Training) -> Iterator[LastingWarning]:
     for message in direction.list_warnings(training.spec, training.status.metrics):
         yield build_warning(direction.REASON, message)
-
-
-def _warn_of_weights(training: Training) -> Iterator[LastingWarning]:
-    if condition := weight_warning.get_condition(training.status):
-        yield build_warning(weight_warning.REASON, condition.message)
 
 
 def _warn_of_output(training: Training) -> Iterator[LastingWarning]:
@@ -47,7 +41,6 @@ def _warn_of_ranking(training: Training) -> Iterator[LastingWarning]:
 
 KINDS: dict[str, Callable[[Training], Iterable[LastingWarning]]] = {
     direction.REASON: _warn_of_directions,
-    weight_warning.REASON: _warn_of_weights,
     output_check.CONDITION: _warn_of_output,
     target.UNCONFIRMED: _warn_of_target,
     result.NOTHING_RANKED: _warn_of_ranking,

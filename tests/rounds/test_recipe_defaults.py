@@ -1,0 +1,142 @@
+"""How long and how fast a recipe trains, and how its updates count, if the manifest is silent."""
+
+import json
+import random
+
+import pytest
+
+from fedtrain import contract
+from fedtrain.contract import BALANCED, Role, compute_weights
+from tests.support.rounds.simulator import a_cluster, a_training
+
+SFT = {"name": "SFT", "data": {"files": ["*.jsonl"], "holdOut": 0.1}}
+BASE = {"base": {"claimName": "base"}}
+BUDGET = {"budget": {"epsilon": 3, "delta": 1e-5}, "noise": "Local"}
+
+
+def start(width=576, participants=3, recipe=None, **spec):
+    """A cluster in round 1, whose initial model has this width."""
+    usual = {"rounds": 10, "recipe": SFT | (recipe or {}), "model": BASE, "adapters": {}}
+    cluster = a_cluster(participants, **usual | spec)
+    while not cluster.settle().active_tasks(Role.INIT):
+        cluster.succeed_all()
+    cluster.succeed(*cluster.active_tasks(Role.INIT), width=width)
+    return cluster.settle()
+
+
+def read_tasks(cluster):
+    """The epochs, rate and schedule of the running tasks, which must agree."""
+    tasks = [cluster.workloads[key].task for key in cluster.settle().active_tasks(Role.TRAIN)]
+    names = ("epochs", "learningRate", "schedule")
+    (found,) = {tuple(task.parameters.get(name) for name in names) for task in tasks}
+    return found
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ({}, (0.2, 0.004, "Linear")),
+        ({"width": 64}, (0.2, 0.004, "Linear")),
+        ({"width": 960}, (0.2, 0.0022, "Linear")),
+        ({"width": 4096}, (0.2, 0.0004, "Linear")),
+        ({"width": 8192}, (0.2, 0.0004, "Linear")),
+        ({"rounds": 1}, (1, 0.004, "Linear")),
+        ({"participants": 4, "selection": {"fraction": 0.5}}, (0.4, 0.004, "Linear")),
+        ({"recipe": {"epochs": 3}}, (3, 0.004, "Linear")),
+        ({"recipe": {"steps": 3}}, (None, 0.004, "Linear")),
+        ({"recipe": {"schedule": "Cosine"}}, (0.2, 0.004, "Cosine")),
+        ({"recipe": {"schedule": "Constant"}}, (0.2, 0.002, "Constant")),
+        ({"recipe": {"learningRate": 0.01}}, (0.2, 0.01, "Constant")),
+        ({"adapters": None, "width": None}, (0.2, 0.00002, "Constant")),
+        ({"recipe": {"name": "TextClassification", "labels": ["a", "b"]}}, (1, 0.0005, "Constant")),
+        ({"width": None}, (1, 0.0002, "Constant")),  # an older image has made the initial model
+        ({"width": None, "recipe": {"learningRate": 0.01}}, (0.2, 0.01, "Constant")),
+    ],
+)
+def test_every_member_gets_the_same_length_and_rate(given, expected):
+    assert read_tasks(start(**given)) == expected
+
+
+def test_a_budget_keeps_its_length_and_rate():
+    spec = a_training(rounds=10, recipe=SFT, model=BASE, adapters={}, privacy=BUDGET).spec
+    assert spec.choose_recipe_defaults(576) is None
+    assert {"epochs": 1, "learningRate": 0.0002}.items() <= spec.script_parameters.items()
+
+
+def test_raising_the_rounds_replays_no_records():
+    cluster = start().in_round(3).edit_spec(rounds=40).in_round(4)
+    assert read_tasks(cluster) == (0.2, 0.004, "Linear")
+
+
+def test_a_training_of_an_earlier_release_keeps_its_length_and_rate():
+    cluster = start(recipe={"schedule": "Constant"})
+    status = cluster.training.status.replace(started_with=None, recipe_defaults=None)
+    cluster.training = cluster.training.replace(status=status)
+    assert read_tasks(cluster.in_round(3)) == (1, 0.0002, "Constant")
+
+
+@pytest.mark.parametrize(("recipe", "last"), [({}, 7), ({"epochs": 0.2}, 3)])
+def test_patience_counts_only_after_the_first_default_epoch(recipe, last):
+    stop = {"metric": "loss", "patience": 2}
+    cluster = start(recipe=recipe, stop=stop, evaluation={"by": "Participants"})
+    while not cluster.settle().training.status.terminal:
+        for task in cluster.active_tasks():
+            worse = {"metrics": {"loss": task.round}} if task.role is Role.EVALUATE else {}
+            cluster.succeed(task, **worse)
+    status = cluster.training.status
+    assert (status.reason, status.global_model.round) == ("StoppedEarly", last)
+
+
+def test_the_width_is_that_of_most_adapted_layers(tmp_path):
+    shapes = {"q_proj": [8, 576], "up_proj": [8, 576], "down_proj": [8, 1536]}
+    tensors = [{"name": f"m.{name}.lora_A.weight", "shape": own} for name, own in shapes.items()]
+    (tmp_path / contract.SCHEMA_FILE).write_text(json.dumps({"tensors": tensors}))
+    assert contract.parse_result(Role.INIT, "{}", tmp_path) == {"width": 576}
+
+
+@pytest.mark.parametrize(
+    ("changes", "weights"),
+    [
+        ({}, [1, 1, 1]),
+        ({"recipe": {"epochs": 3}}, [1, 1, 1]),
+        ({"recipe": {"steps": 3}}, [224, 64, 32]),
+        ({"rounds": 1}, [224, 64, 32]),
+        ({"weight": {"by": "Samples"}}, [224, 64, 32]),
+        ({"weight": {"max": 100}}, [100, 64, 32]),
+    ],
+)
+def test_members_of_a_few_dozen_records_count_equally_unless_told_otherwise(changes, weights):
+    cluster = start(**changes)
+    for task, samples in zip(cluster.active_tasks(Role.TRAIN), (224, 64, 32), strict=True):
+        cluster.succeed(task, samples=samples)
+    (key,) = cluster.settle().active_tasks(Role.AGGREGATE)
+    task = cluster.workloads[key].task
+    applied = compute_weights([224, 64, 32], task.weight, task.weight_max)
+    shown = sorted(one.weight for one in cluster.succeed_all().round(1).status.participants)
+    expected = pytest.approx([weight / sum(weights) for weight in weights])
+    assert [weight / sum(applied) for weight in applied] == expected
+    assert shown[::-1] == expected
+
+
+def test_scripts_and_budgets_are_weighted_by_their_samples():
+    assert a_training().spec.weighting == "Samples"
+    assert a_training(recipe=SFT, model=BASE, privacy=BUDGET).spec.weighting == "Samples"
+
+
+@pytest.mark.parametrize("scale", [1, 100])
+@pytest.mark.parametrize("tiny", [20, 99])
+def test_many_tiny_members_do_not_dilute_a_large_one(tiny, scale):
+    records = [320 * scale, *[4 * scale] * tiny]
+    weights = compute_weights(records, BALANCED, None)
+    assert weights[0] / sum(weights) >= 0.85 * records[0] / sum(records)
+
+
+def test_the_cap_keeps_the_order_and_never_costs_the_smallest_member():
+    generator = random.Random(0)
+    for _ in range(300):
+        count = generator.randint(1, 30)
+        records = sorted(round(10 ** generator.uniform(0, 6)) for _ in range(count))
+        weights = compute_weights(records, BALANCED, None)
+        assert weights == sorted(weights)
+        assert weights[0] * sum(records) >= records[0] * sum(weights)
+        assert count > 4 or weights == [min(own, 32) for own in records]
