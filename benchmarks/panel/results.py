@@ -1,14 +1,22 @@
 """Lays out the saved results of the panel's rows as tables."""
 
 import statistics
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from benchmarks import page
-from benchmarks.panel import classifier, language_model, topics
+from benchmarks.panel import classifier, free_text, language_model, topics, ways
 
 Result = Mapping[str, Any]
 _NOT_RUN = "not run"
+_WAYS = {
+    "init": "`init`",
+    "earlier-init": "Earlier `init`",
+    "hand-written": "By hand",
+    "earlier-hand-written": "Earlier by hand",
+    "alone": "Alone",
+    "pooled": "Pooled",
+}
 
 
 def format_classifiers(results: Mapping[str, Result]) -> str:
@@ -33,28 +41,37 @@ def format_classifiers(results: Mapping[str, Result]) -> str:
 
 def format_language_models(results: Mapping[str, Mapping[str, Result]]) -> str:
     """`results` are by the row's name, and then by the way of training."""
-    models = ["One model", "Before fine-tuning", "Fine-tuned", "Alone", "Pooled"]
-    lines = [["Own mix / lacked topics", "Records", *models]]
-    for name, ways in results.items():
+    lines = [["Own mix / lacked topics", "Records", *_WAYS.values()]]
+    for name, found in results.items():
         row = language_model.ROWS[name]
-        lines.append([f"**{row.title}**", *[""] * (1 + len(models))])
+        lines.append([f"**{row.title}**", *[""] * (1 + len(_WAYS))])
         for member, counts in row.mixes.items():
-            cells = _list_cells(ways, member, counts)
+            cells = (_format_topics(found.get(way), member, counts) for way in _WAYS)
             lines.append([member.capitalize(), f"{sum(counts):,}", *cells])
     return page.format_table(lines)
 
 
-def _list_cells(ways: Mapping[str, Result], member: str, counts: Sequence[int]) -> Iterator[str]:
-    for way, model in (
-        ("one", "shared"),
-        ("fine-tuned", "shared"),
-        ("fine-tuned", member),
-        ("alone", member),
-        ("pooled", "shared"),
-    ):
-        if way not in ways:
-            yield _NOT_RUN
-            continue
-        accuracies = ways[way]["accuracies"][model]
-        scores = [topics.score_own_mix(accuracies, counts), topics.score_lacked(accuracies, counts)]
-        yield " / ".join(f"{score:.2f}" for score in scores if score is not None)
+def format_free_text(results: Mapping[str, Result]) -> str:
+    """`results` are by the way of training."""
+    lines = [["Test loss / membership AUC", "Records", *_WAYS.values()]]
+    for member, size in free_text.SIZES.items():
+        cells = []
+        for way in _WAYS:
+            models = results[way]["scores"] if way in results else {}
+            cells.append(_join_models([own[member] for own in models.values() if member in own]))
+        lines.append([member.upper(), str(size), *cells])
+    return page.format_table(lines)
+
+
+def _format_topics(result: Result | None, member: str, counts: Sequence[int]) -> str:
+    models = result["accuracies"] if result else {}
+    own = [models[name] for name in (ways.SHARED, member) if name in models]
+    return _join_models(
+        [(topics.score_own_mix(one, counts), topics.score_lacked(one, counts)) for one in own]
+    )
+
+
+def _join_models(models: Sequence[Sequence[float | None]]) -> str:
+    """The scores of a member's model, and then those after its fine-tuning if there was one."""
+    texts = (" / ".join(f"{one:.2f}" for one in own if one is not None) for own in models)
+    return ", fine-tuned ".join(texts) or _NOT_RUN

@@ -16,6 +16,7 @@ OWN_TOPICS: Mixes = {
     "small": [4, 4, 0, 0, 0, 0, 12, 12],
 }
 SAME_MIX: Mixes = {"large": [24] * 8, "middle": [6] * 8, "small": [3] * 8}
+EQUAL: Mixes = {"first": [12] * 8, "second": [12] * 8, "third": [12] * 8}
 THOUSANDS: Mixes = {
     "large": [80] * 6 + [100] * 6 + [92] * 4 + [0] * 4,
     "middle": [20] * 6 + [0] * 10 + [100] * 2 + [0] * 2,

@@ -1,4 +1,4 @@
-"""The panel's comparisons are fair, and its language models have the settings of `init`."""
+"""The panel's comparisons are fair, and its members get the records that it says."""
 
 from collections import Counter
 from pathlib import Path
@@ -42,26 +42,12 @@ def test_a_fifth_of_a_noisy_tables_labels_are_wrong(name, wrong):
     assert (len(dealt), sum(label != right[text] for text, label, _ in dealt)) == (300, wrong)
 
 
-@pytest.mark.parametrize("name", language_model.ROWS)
-def test_every_way_has_as_many_epochs(name):
-    totals = []
-    for way in language_model.WAYS:
-        spec = language_model.choose_settings(language_model.ROWS[name], way)
-        tuning = spec.get("personalization", {}).get("fineTune", {}).get("parameters", {})
-        totals.append(spec["rounds"] * spec["recipe"]["epochs"] + tuning.get("epochs", 0))
-    assert totals == pytest.approx([totals[0]] * 4)
-
-
-@pytest.mark.parametrize(
-    ("name", "way"), [("clinc", "one"), ("same-mix", "one"), ("thousands", "fine-tuned")]
-)
-def test_init_writes_the_settings_that_were_measured(init, name, way):
+@pytest.mark.parametrize("name", ["clinc", "same-mix", "equal", "thousands"])
+def test_pooled_training_has_as_many_epochs_as_inits_project(init, name):
     row = language_model.ROWS[name]
     members = topics.deal_topics(TABLE, row.mixes, 1).members
     records = [(*record, member) for member, own in members.items() for record in own]
     tables.write_csv(Path("train.csv"), ("prompt", "completion", "member"), records)
-    init("train.csv", "--split-by=member", *row.flags)
-    written, measured = read_spec(), language_model.choose_settings(row, way)
-    assert written["rounds"] == measured["rounds"]
-    assert written.get("personalization") == measured.get("personalization")
-    assert measured["recipe"].items() <= written["recipe"].items()
+    init("train.csv", "--split-by=member", *row.setup.flags)
+    written = read_spec()
+    assert written["rounds"] * written["recipe"]["epochs"] == pytest.approx(row.setup.epochs)
