@@ -91,6 +91,15 @@ def test_a_name_must_lead_to_exactly_one_folder(copied):
     assert pin(copied.folder, str(again)).status.earlier.folder == str(again)
 
 
+def test_a_name_may_be_that_of_the_folder_and_failed_attempts_do_not_count(copied):
+    shutil.copytree(copied.out, failed := copied.folder / "attempt")
+    (failed / "status.yaml").write_text(yaml.safe_dump(copied.status | {"phase": "Failed"}))
+    for name in ("linear", "out"):
+        assert pin(copied.folder, name).status.earlier.folder == str(copied.out)
+    with pytest.raises(UsageError, match="has failed"):
+        pin(copied.folder, "attempt")
+
+
 def test_a_pinned_training_never_looks_for_the_earlier_one_again(copied):
     pinned = pin(copied.folder, "linear")
     shutil.rmtree(copied.out)

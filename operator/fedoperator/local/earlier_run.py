@@ -39,8 +39,11 @@ def _read_folder(path: str) -> tuple[RunDir, Training]:
 
 
 def _find_beside(out: RunDir, name: str) -> tuple[RunDir, Training]:
-    """The only folder next to `out` that contains a training of this name."""
-    parent, found, unreadable = out.root.parent, {}, []
+    """The folder next to `out` that contains a training of this name, or else has this name.
+
+    An attempt that has not succeeded counts only if no other has.
+    """
+    parent, runs, unreadable = out.root.parent, {}, []
     for file in sorted(parent.glob("*/training.yaml")):
         folder = RunDir(file.parent.resolve())
         try:
@@ -48,10 +51,17 @@ def _find_beside(out: RunDir, name: str) -> tuple[RunDir, Training]:
         except UsageError:  # it may be another program's file, such as a manifest
             unreadable.append(file.parent.name)
             continue
-        if training is not None and training.name == name and folder != out:
-            found[folder] = training
+        if training is not None and folder != out:
+            runs[folder] = training
+    named = [folder for folder, training in runs.items() if training.name == name]
+    found = [
+        one for one in named if runs[one].without_output().status.phase == "Succeeded"
+    ] or named
+    own = RunDir((parent / name).resolve())
+    if own in runs and (own in found or not found):
+        return own, runs[own]
     if len(found) == 1:
-        return found.popitem()
+        return found[0], runs[found[0]]
     if found:
         paths = [os.path.join(".", os.path.relpath(folder.root)) for folder in found]
         raise UsageError(
