@@ -97,8 +97,7 @@ def classifier() -> Training:
         ({"adapters": {"aggregation": "FrozenA", "rank": 4}}, "adapters.rank is 4, but was 8"),
         ({"adapters": {"aggregation": "Product", "rank": 8}}, "adapters.aggregation is Product"),
         ({"adapters": None}, "adapters.aggregation is not set"),
-        ({"recipe": RECIPE | {"labels": ["no", "yes"]}}, "recipe.labels[0] is no, but was yes"),
-        ({"recipe": RECIPE | {"labels": ["yes", "no", "maybe"]}}, "recipe.labels is 3, but was 2"),
+        ({"recipe": RECIPE | {"labels": ["yes", "maybe"]}}, "recipe.labels lacks no,"),
         ({"recipe": RECIPE | {"multiLabel": True}}, "recipe.multiLabel"),
         ({"recipe": RECIPE | {"loraAlpha": 3}}, "recipe.loraAlpha"),
         ({"recipe": RECIPE | {"loraLayers": 2}}, "recipe.loraLayers is 2, but was not set"),
@@ -110,6 +109,24 @@ def test_another_kind_of_model_is_refused_with_the_field(classifier, changes, fi
     problem = continuation.find_problem(a_training(**CLASSIFIER | changes).spec, classifier)
     assert problem.reason == "EarlierModelMismatch"
     assert field in problem.message
+
+
+@pytest.mark.parametrize(
+    ("name", "classes"),
+    [("TextClassification", "c b a"), ("TokenClassification", "O B-c I-c B-b I-b B-a I-a")],
+)
+def test_labels_may_be_added_in_any_order(name, classes):
+    earlier = finish(**CLASSIFIER | {"recipe": RECIPE | {"name": name, "labels": ["a", "B"]}})
+    changes = {"model": HUB | FROM, "recipe": RECIPE | {"name": name, "labels": ["c", "b", "a"]}}
+    cluster = continue_from(earlier, **CLASSIFIER | changes).run_to_end()
+    assert find_workload(cluster, ContinueTask).task.classes == classes.split()
+
+
+def test_an_imported_head_keeps_its_order_because_its_rows_may_have_no_names(classifier):
+    model = classifier.spec.model.replace(claim_name="weights", path="head")
+    imported = classifier.replace(spec=classifier.spec.replace(model=model))
+    spec = a_training(**CLASSIFIER | {"recipe": RECIPE | {"labels": ["no", "yes"]}}).spec
+    assert "recipe.labels is" in continuation.find_problem(spec, imported).message
 
 
 def test_only_a_rehearsal_continues_from_a_rehearsal(classifier):

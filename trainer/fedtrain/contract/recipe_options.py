@@ -17,6 +17,7 @@ __all__ = [
     "RecipeOption",
     "merge_label_maps",
     "name_field",
+    "name_tags",
     "normalize_label",
 ]
 
@@ -28,6 +29,11 @@ def normalize_label(label: str) -> str:
     """The form in which labels are compared, which ignores case and surrounding space, and
     whether an accent is a character of its own."""
     return unicodedata.normalize("NFC", label).strip().casefold()
+
+
+def name_tags(labels: Iterable[str]) -> list[str]:
+    """The classes of a tagger's head in IOB2, for these kinds of entities."""
+    return ["O", *(f"{prefix}-{label}" for label in labels for prefix in "BI")]
 
 
 def merge_label_maps(*maps: Mapping[str, str] | None) -> dict[str, str]:

@@ -209,6 +209,7 @@ class ContinueTask:
         earlier, privacy: the earlier training's name and its guarantee, for model cards.
         digest: the digest that the tensors must have.
         base_model: digest of the frozen base model, or None.
+        classes: the rows that the head must have, if a recipe has labels.
     """
 
     role: Role = Role.INIT
@@ -222,6 +223,7 @@ class ContinueTask:
     privacy: str | None
     digest: str
     base_model: str | None = None
+    classes: list[str] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -368,7 +370,7 @@ def parse_task_id(text: str) -> tuple[Role, int, str, int]:
 
 _OMITTED_IF_NONE = frozenset(
     {"budget", "epsilon", "roster", "seeds", "bound", "signature", "sealing", "task", "fetches"}
-    | {"download", "shared_noise", "check", PROBE_FIELD}
+    | {"download", "shared_noise", "check", "classes", PROBE_FIELD}
 )
 """Optional fields of tasks and receipts that are left out when None. Signatures cover these bytes,
 and an image rejects a field that it does not know."""

@@ -107,6 +107,11 @@ def export(
     _write(out / "modules.json", modules)
 
 
+def is_export(folder: Path) -> bool:
+    """Whether `export` has written the folder."""
+    return (folder / "labels.json").exists() and (folder / "5_Dense").is_dir()
+
+
 def find_base(settings: Mapping[str, Any], base: str | None, digest: str | None) -> Path:
     """The folder of `base`, or else of the model on the Hub that a head or an adapter names."""
     # The coordinator wrote the recorded name, so it is never taken for a folder of this machine.

@@ -98,7 +98,15 @@ def build_task(training: Training, attempt: int) -> contract.ContinueTask:
         digest=contract.split_digest(earlier.model.digest)[0],
         privacy=earlier.privacy,
         base_model=earlier.model.base_model,
+        classes=_list_classes(training.spec),
     )
+
+
+def _list_classes(spec: TrainingSpec) -> list[str] | None:
+    recipe = spec.recipe
+    if recipe is None or not recipe.labels:
+        return None
+    return contract.name_tags(recipe.labels) if recipe.info.has_tags else list(recipe.labels)
 
 
 def _find_base_digest(training: Training) -> str | None:
@@ -130,12 +138,12 @@ def _compare_shapes(new: TrainingSpec, old: TrainingSpec) -> Iterator[str]:
             yield from _compare(field, ours[field], theirs[field])
     if new.recipe is None or old.recipe is None:
         return
-    labels, before = new.recipe.labels or [], old.recipe.labels or []
-    for at, (label, was) in enumerate(zip(labels, before, strict=False)):
-        if contract.normalize_label(label) != contract.normalize_label(was):
-            yield from _compare(f"recipe.labels[{at}]", label, was)
-            return
-    yield from _compare("the number of recipe.labels", len(labels), len(before))
+    labels = [contract.normalize_label(label) for label in new.recipe.labels or ()]
+    before = {contract.normalize_label(label): label for label in old.recipe.labels or ()}
+    if lost := [label for key, label in before.items() if key not in labels]:
+        yield f"recipe.labels lacks {', '.join(lost)[:_VALUE_LIMIT]}, but can only gain labels"
+    elif old.model.is_checkpoint:  # Its config need not name the head's rows.
+        yield from _compare("recipe.labels", labels, list(before))
 
 
 def _describe_shape(spec: TrainingSpec) -> dict[str, object]:

@@ -1,14 +1,17 @@
 """Publishes the final model of an earlier training as the first global model of a new one.
 
 Unlike an import, it keeps the schema, so frozen factors, tied weights and the base model's
-fingerprint carry over, and it keeps the hash algorithm, so the model has the same digest. The
-strategy's state and the record of accepted updates belong to the earlier training, and stay there.
+fingerprint carry over, and it keeps the hash algorithm, so the model has the same digest unless
+its labels change. The strategy's state and the record of accepted updates belong to the earlier
+training, and stay there.
 """
 
 import re
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
+from fedtrain.aggregation.storage.added_labels import fit_head
 from fedtrain.common.job_log import log
 from fedtrain.contract import (
     GLOBAL_FOLDER_PATTERN,
@@ -25,9 +28,9 @@ from fedtrain.contract.spending import add_spending, list_spending
 from fedtrain.errors import DataError
 from fedtrain.files import model_config, model_history
 from fedtrain.files.digest import algorithm_of
-from fedtrain.files.layout import numpy_dtype
+from fedtrain.files.layout import Array, numpy_dtype
 from fedtrain.files.manifest import Manifest
-from fedtrain.files.modelfiles import ModelFiles, open_model
+from fedtrain.files.modelfiles import ModelFiles, digest_model, open_model
 from fedtrain.files.publication import Publication, read_receipt
 from fedtrain.files.schema import Schema
 from fedtrain.files.tensorfile import PIECE_BYTES, TensorWriter, read_text
@@ -36,7 +39,8 @@ from fedtrain.files.tensorfile import PIECE_BYTES, TensorWriter, read_text
 def copy_model(task: ContinueTask, root: Path) -> Message:
     """Publish the model in `task.source`, if its tensors have the digest `task.digest`.
 
-    Raises DataError (EarlierModelMissing, EarlierModelDamaged), and OSError if a volume fails.
+    Raises DataError (EarlierModelMissing, EarlierModelDamaged), ContractError
+    (EarlierModelMismatch), and OSError if a volume fails.
     """
     folder, source = root / task.output, Path(task.source)
     text = read_receipt(folder, MANIFEST_FILE)
@@ -114,9 +118,17 @@ def _publish(task: ContinueTask, source: Path, folder: Path) -> str:
     schema_text = add_spending(schema_text, spending)
     trained = [record for record in history if record.round > 0]
     with open_model(source) as model, Publication(folder, MANIFEST_FILE) as new:
-        digest, size = _copy_tensors(model, schema, new.path, algorithm_of(task.digest))
-        if digest != task.digest:
-            raise ValueError(f"its tensors have the digest {digest}, not {task.digest}")
+        if (difference := schema.find_difference(model.tensors.values())) is not None:
+            raise ValueError(difference)
+        algorithm, head = algorithm_of(task.digest), fit_head(model, files, task.classes or ())
+        if head is not None:
+            schema_text, files = head.edit_schema(schema_text), files | dict(head.files)
+            schema = Schema.from_json(schema_text)
+        replaced = head.tensors if head else {}
+        digest, size = _copy_tensors(model, replaced, schema, new.path, algorithm)
+        found = digest_model(model, algorithm) if head else digest
+        if found != task.digest:
+            raise ValueError(f"its tensors have the digest {found}, not {task.digest}")
         manifest = Manifest(
             training=task.uid,
             round=task.round,
@@ -124,7 +136,7 @@ def _publish(task: ContinueTask, source: Path, folder: Path) -> str:
             base=None,
             digest=digest,
             size=size,
-            files=earlier.files,
+            files=model_config.compute_digests(files),
             base_model=task.base_model or earlier.base_model,
         )
         texts = {SCHEMA_FILE: add_history(schema_text, task.training, task.uid, trained), **files}
@@ -132,14 +144,15 @@ def _publish(task: ContinueTask, source: Path, folder: Path) -> str:
 
 
 def _copy_tensors(
-    model: ModelFiles, schema: Schema, folder: Path, algorithm: str
+    model: ModelFiles, replaced: Mapping[str, Array], schema: Schema, folder: Path, algorithm: str
 ) -> tuple[str, int]:
     """Write the model as one file, and return the digest and the size of what was written."""
-    if (difference := schema.find_difference(model.tensors.values())) is not None:
-        raise ValueError(difference)
     layout, metadata = schema.layout(), {"format": "pt"}
     with TensorWriter(folder / MODEL_FILE, layout, metadata, algorithm=algorithm) as writer:
         for info in layout:
+            if info.name in replaced:
+                writer.write(info.name, 0, replaced[info.name].ravel())
+                continue
             step = PIECE_BYTES // numpy_dtype(info.dtype).itemsize
             for start in range(0, info.count, step):
                 piece = model.read(info.name, start, min(start + step, info.count))

@@ -24,6 +24,7 @@ from fedtrain.contract import MODEL_FILE, SCRATCH_ENV
 from fedtrain.errors import ContractError
 from fedtrain.files import base_model, frozen_head
 from fedtrain.recipes.data import TokenDataset
+from fedtrain.recipes.exported_base import check_head_is_kept
 from fedtrain.recipes.text_classification.encoder import LabeledTextEncoder
 from fedtrain.recipes.text_classification.features import FeatureDataset, FeatureExtractor
 from fedtrain.recipes.text_classification.label_names import point_at_names, tokenize_names
@@ -87,6 +88,8 @@ class FrozenTextClassification(TextClassification):
             message = "freezeBase does not work with adapters, fsdp or gradientCheckpointing"
             raise ContractError("BadParameter", f"{message}; remove one of them")
         self.check_stored_head()
+        if self.context.is_initial:
+            check_head_is_kept(folder, settings.label_names, freezes_base=True)
         self._folder = folder
         self.classes, config = settings.label_names, heads.load_config(folder)
         self._base, tokenizer, missing = load_pretrained(

@@ -8,6 +8,7 @@ import torch
 from transformers import AutoConfig
 
 from fedtrain.contract import normalize_label
+from fedtrain.recipes.exported_base import check_head_is_kept
 from fedtrain.recipes.settings import Settings
 from fedtrain.recipes.training.batches import Batch, pad_records
 from fedtrain.recipes.training.context import TaskContext
@@ -40,7 +41,8 @@ def load_with_head(
 ) -> tuple[Any, Any]:
     """Return the model and its tokenizer; `list_classes` gives the order of the head's outputs.
 
-    A base model that was trained for the same classes keeps its head, and so its order.
+    A base model that was trained for the same classes keeps its head, and so its order, unless the
+    global model has them in the given order.
 
     Args:
         task_type: PEFT's name for the task, SEQ_CLS or TOKEN_CLS.
@@ -50,8 +52,12 @@ def load_with_head(
     Raises:
         ContractError: ModelUnsupported or BadParameter.
     """
+    if context.is_initial:
+        check_head_is_kept(folder, classes, freezes_base=False)
     config = load_config(folder)
     order = _match_classes(config, classes, _ARCHITECTURES[task_type])
+    if context.read_global_config().get("id2label") == {str(n): c for n, c in enumerate(classes)}:
+        order = list(classes)
     config.id2label = dict(enumerate(order or classes))
     config.label2id = {name: at for at, name in config.id2label.items()}
     config.update(config_values)
