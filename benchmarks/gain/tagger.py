@@ -1,4 +1,4 @@
-"""Trains the tagger of `fedtrain init` at two members of unequal size, with both kinds of weights.
+"""Trains the tagger of `fedtrain init` at two members of unequal size, with two kinds of weights.
 
     python -m benchmarks.gain.tagger --data FOLDER --work FOLDER
 
@@ -33,8 +33,8 @@ def write_data(source: Path, work: Path) -> None:
             (work / name / f"{part}.conll").write_text("\n\n".join(own) + "\n")
 
 
-def train(work: Path, weight: str) -> dict[str, float]:
-    """Each member's F1 on its own test sentences."""
+def train(work: Path, weight: str | None) -> dict[str, float]:
+    """Each member's F1 on its own test sentences, with this `weight.by` or the default."""
     spec = choose_tuning(_RECIPE, list(SIZES.values()), None)
     files = {"files": ["train.conll"], "testFiles": ["test.conll"]}
     spec["recipe"] |= {"name": _RECIPE, "labels": ["Disease"], "data": files}
@@ -42,12 +42,14 @@ def train(work: Path, weight: str) -> dict[str, float]:
     spec |= {
         "pods": "Resident",
         "model": {"base": {"hub": ENCODERS[True]}},
-        "weight": {"by": weight},
+        "weight": {"by": weight} if weight else {},
         "quorum": {"minimum": len(SIZES)},
         "participants": [{"name": name, "data": {"claimName": name}} for name in SIZES],
     }
     claims = [f"--claim={name}={work / name}" for name in SIZES]
-    status = read_status(run_training(work, weight.lower(), spec, claims, timeout=3600))
+    status = read_status(
+        run_training(work, (weight or "default").lower(), spec, claims, timeout=3600)
+    )
     measured = list_measured(status.baselines)
     return {name: round(one.together["micro_f1"], 3) for name, one in measured.items()}
 
@@ -61,7 +63,7 @@ def main() -> None:
     options = parser.parse_args()
     work = options.work.resolve()
     write_data(options.data, work)
-    print({weight: train(work, weight) for weight in ("Samples", "Uniform")})
+    print({weight or "default": train(work, weight) for weight in ("Samples", None)})
 
 
 if __name__ == "__main__":
