@@ -154,6 +154,7 @@ nav:
     - benchmarks/fine-tuning.md
     - benchmarks/rounds.md
     - benchmarks/privacy.md
+    - benchmarks/verdicts.md
   - For contributors:
     - Contributing: CONTRIBUTING.md
     - Security policy: SECURITY.md

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from fedtrain.contract import DATA_ENV
+from fedtrain.contract import DATA_ENV, PAIRED_METRICS
 from tests.support.participant.baseline import ROUNDS, federate, publish_initial, train_alone
 from tests.support.recipes.sft import FILES, Site
 
@@ -22,4 +22,5 @@ def test_lora_with_product_and_a_schedule(tmp_path: Path, monkeypatch: pytest.Mo
     before = site.exchange.receipt(initial).metrics["loss"]
     together = federate(site.exchange, site.run, **fields)
     assert together["loss"] < 0.9 * before
-    assert train_alone(site.exchange, site.run, **fields) == pytest.approx(together, rel=1e-3)
+    alone = train_alone(site.exchange, site.run, **fields)
+    assert alone == pytest.approx(together | dict.fromkeys(PAIRED_METRICS, 0), rel=1e-3)

@@ -210,7 +210,7 @@ def test_the_metrics_are_those_of_one_record_at_a_time(tmp_path: Path) -> None:
     recipe = build_recipe(SFT, tmp_path)
     runner = ModelRunner(recipe, micro_batch_size=4)
     expected = {"loss": loss, "perplexity": np.exp(loss), "accuracy": 4 / 6, "samples": 6}
-    assert measure(runner, records) == pytest.approx(expected, rel=1e-5)
+    assert measure(runner, records).metrics == pytest.approx(expected, rel=1e-5)
 
 
 @pytest.mark.parametrize("odd", [False, True])

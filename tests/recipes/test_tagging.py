@@ -51,7 +51,7 @@ def load(folder, notes, **parameters):
 
 
 def measure(recipe, records):
-    return evaluation.measure(ModelRunner(recipe), records)["counts"].compute_scores()
+    return evaluation.measure(ModelRunner(recipe), records).metrics["counts"].compute_scores()
 
 
 def run_pipeline(model, tokenizer, notes):

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from fedoperator.common.formatting import format_score
-from fedtrain.contract import drop_memorization
+from fedtrain.contract import select_scores
 
 _MODEL_NAMES = {"together": "shared", "adapted": "fine-tuned"}
 
@@ -31,9 +31,9 @@ def name_model(column: str) -> str:
 
 
 def list_metrics(scores: Mapping[str, object], columns: Sequence[str]) -> list[str]:
-    """The measured metrics by name, except those of memorization, which have their own section."""
+    """The names of the measured scores."""
     models = [getattr(own, column) for own in scores.values() for column in columns]
-    return sorted({metric for model in models for metric in drop_memorization(model)})
+    return sorted({metric for model in models for metric in select_scores(model)})
 
 
 def list_rows(

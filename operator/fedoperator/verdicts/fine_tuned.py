@@ -7,7 +7,7 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.verdicts.measured import Measured, count_records
-from fedtrain.contract import PERSONAL_FOLDER, drop_memorization, training_folder
+from fedtrain.contract import PERSONAL_FOLDER, select_scores, training_folder
 
 COLUMN = "adapted"
 MAY_FORGET = "A fine-tuned model may have forgotten the other participants' cases."
@@ -71,7 +71,7 @@ def list_scores(spec: TrainingSpec, record: FederatedRound) -> dict[str, OwnScor
         samples = (task or evaluation).samples
         count = count_records(samples, spec.weight.unit, is_recipe=spec.recipe is not None)
         scores[name] = OwnScores(
-            together=drop_memorization(task.before if task else evaluation.metrics),
+            together=select_scores(task.before if task else evaluation.metrics),
             adapted=task.metrics if task else {},
             records={"together": count} if count else {},
         )

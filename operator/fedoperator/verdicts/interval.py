@@ -1,23 +1,36 @@
-"""The two-sided 95% confidence interval for the difference between two accuracies.
-
-This is Newcombe's hybrid score interval (Statistics in Medicine 17, 1998, method 10). With Wilson's
-intervals (l₁, u₁) and (l₂, u₂) for p₁ and p₂, it reaches √((p₁-l₁)² + (u₂-p₂)²) below p₁ - p₂, and
-√((u₁-p₁)² + (p₂-l₂)²) above it.
-
-It assumes independent errors, because a paired test needs the number of records on which the models
-disagree, which no participant reports. So it is too wide if the models tend to fail on the same
-records, as is usual, and up to √2 times too narrow if each fails where the other succeeds.
-"""
+"""Two-sided 95% confidence intervals for the difference between two accuracies."""
 
 import math
 
 Z_95 = 1.959964
 
 
+def compute_paired_interval(wins: float, losses: float, records: float) -> tuple[float, float]:
+    """The bounds for a model's lead, if only it is right on `wins` of the same records, and only
+    its rival on `losses`.
+
+    This is the adjusted Wald interval of Bonett and Price (2012). With w = (wins + 1) / (n + 2) and
+    l = (losses + 1) / (n + 2), it is w - l ± z √((w + l - (w - l)²) / (n + 2)).
+    """
+    won = (wins + 1) / (records + 2)
+    lost = (losses + 1) / (records + 2)
+    lead = won - lost
+    margin = Z_95 * math.sqrt((won + lost - lead**2) / (records + 2))
+    return max(-1.0, lead - margin), min(1.0, lead + margin)
+
+
 def compute_interval(
     first: float, first_records: float, second: float, second_records: float
 ) -> tuple[float, float]:
-    """The bounds for `first - second`, which are the shares of right answers among the records."""
+    """The bounds for `first - second`, which are the shares of right answers among the records.
+
+    This is Newcombe's hybrid score interval (Statistics in Medicine 17, 1998, method 10). With
+    Wilson's intervals (l₁, u₁) and (l₂, u₂) for p₁ and p₂, it reaches √((p₁-l₁)² + (u₂-p₂)²) below
+    p₁ - p₂, and √((u₁-p₁)² + (p₂-l₂)²) above it.
+
+    It assumes independent errors. So it is too wide if the models tend to fail on the same records,
+    as is usual, and up to √2 times too narrow if each fails where the other succeeds.
+    """
     below, above = _measure_margins(first, first_records)
     other_below, other_above = _measure_margins(second, second_records)
     difference = first - second

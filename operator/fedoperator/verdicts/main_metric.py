@@ -8,7 +8,7 @@ from fedoperator.api.metric_names import guess_less_is_better, normalize
 from fedoperator.api.training import TrainingSpec
 from fedoperator.verdicts import direction
 from fedoperator.verdicts.measured import is_share
-from fedtrain.contract import TOOL_CALL_METRIC, drop_memorization
+from fedtrain.contract import TOOL_CALL_METRIC, select_scores
 
 RARE = 0.1
 """Below this accuracy, exact matches say less than the loss, as they do for any free text."""
@@ -56,7 +56,7 @@ def find_criterion(name: str, goal: Goal) -> Criterion | None:
 
 def rank(models: Sequence[Mapping[str, float]], goal: Goal = None) -> list[str]:
     """The names of the models' metrics: the training's own, quality scores, losses, scores that
-    say little, and then unknown names. The figures on memorization are no scores at all."""
+    say little, and then unknown names. Figures that are no scores are left out."""
     own = find_own(goal)
 
     def find_place(name: str) -> tuple[bool, bool, bool, bool, bool, int, str]:
@@ -72,7 +72,7 @@ def rank(models: Sequence[Mapping[str, float]], goal: Goal = None) -> list[str]:
             name,
         )
 
-    return sorted({name for model in models for name in drop_memorization(model)}, key=find_place)
+    return sorted({name for model in models for name in select_scores(model)}, key=find_place)
 
 
 def list_tested(

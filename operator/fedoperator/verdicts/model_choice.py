@@ -1,7 +1,6 @@
 """Says who should take its fine-tuned model instead of the shared one. Views must escape this."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 
 from fedoperator.common.formatting import join_first, pluralize
 from fedoperator.verdicts import gain, gain_text
@@ -9,6 +8,7 @@ from fedoperator.verdicts.fine_tuned import MAY_FORGET, OwnScores
 from fedoperator.verdicts.gain import Gain, Verdict
 from fedoperator.verdicts.main_metric import Goal
 from fedoperator.verdicts.measured import Measured
+from fedtrain.contract import select_scores
 
 _MAX_NAMES = 5
 
@@ -48,7 +48,9 @@ def describe_lead(name: str, own: OwnScores, goal: Goal) -> str:
     text += f": {lead.criterion.metric} {scores}"
     if lead.interval is None:
         text += f" {gain_text.NOT_TESTED}"
-    alone = gain.compare(replace(own, together=own.adapted), lead.criterion, "alone")
+    # The answers of Alone were paired with those of the shared model, not with these.
+    unpaired = Measured(alone=select_scores(own.alone), together=own.adapted)
+    alone = gain.compare(unpaired, lead.criterion, "alone")
     if alone is not None and alone.is_behind:
         text += f", although training alone scored {alone.other:.4g}"
     return f"{text}."

@@ -34,11 +34,11 @@ from fedtrain.contract import (
     TrainingFacts,
     TrainingRecord,
     decode_history,
-    drop_memorization,
     encode_history,
     explain_overlap,
     is_without_noise,
     read_global_history,
+    select_scores,
 )
 
 FILE = "README.md"
@@ -146,7 +146,7 @@ def render_card(
     }
     if origin is not None:
         rows["Settings"] = "; ".join(origin.settings or ()) or None
-        for metric, value in sorted(drop_memorization(origin.metrics).items()):
+        for metric, value in sorted(select_scores(origin.metrics).items()):
             rows[f"Metric {metric}"] = f"{value:.4g}, {origin.bases.get(metric, '')}".rstrip(", ")
     if origin is not None and not is_fine_tuned:
         for heading, text in origin.verdict:

@@ -24,6 +24,7 @@ from fedtrain.contract.lengths import *
 from fedtrain.contract.local_only import *
 from fedtrain.contract.log_marks import *
 from fedtrain.contract.memorization import *
+from fedtrain.contract.other_metrics import *
 from fedtrain.contract.pacing import *
 from fedtrain.contract.patches import *
 from fedtrain.contract.paths import *

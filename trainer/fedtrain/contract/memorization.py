@@ -3,7 +3,7 @@
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, fields
-from typing import Self, TypeVar
+from typing import Self
 
 __all__ = [
     "CHECKED_PARTICIPANTS",
@@ -19,7 +19,6 @@ __all__ = [
     "SampleSource",
     "add_memorization",
     "describe_repeats",
-    "drop_memorization",
     "format_passages_hint",
 ]
 
@@ -57,8 +56,6 @@ MEMORIZATION_REMEDIES = (
 )
 _MEMBERSHIP_RISK = "whoever has a record and the model can guess whether it was trained on"
 _PREFIX = "memorization_"
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,8 +189,3 @@ def add_memorization(evaluations: Iterable[Mapping[str, float]]) -> dict[str, fl
     totals = {name: sum(metrics[name] for metrics in whole) for name in _COUNTS}
     auc = f"{_PREFIX}auc"
     return totals | {auc: sum(metrics[auc] for metrics in whole) / len(whole)}
-
-
-def drop_memorization(metrics: Mapping[str, T]) -> dict[str, T]:
-    """Only the metrics that say how good a model is."""
-    return {name: value for name, value in metrics.items() if name not in MEMORIZATION_METRICS}

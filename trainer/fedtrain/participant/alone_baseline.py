@@ -6,8 +6,8 @@ do in the real federation. Only the exchange differs: the trained model is saved
 
     $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/alone-<rounds>/
 
-and the next round loads it from there, which also lets a later attempt resume. Nothing outside that
-folder is read or written, and it is removed once the metrics are published.
+and the next round loads it from there, which also lets a later attempt resume. The training reads
+and writes nothing outside that folder, which is removed once the metrics are published.
 """
 
 import shutil
@@ -97,7 +97,7 @@ def _find_progress(task: ParticipantTask, *, can_resume: bool) -> Attempt | None
 
 
 def _remove_progress(task: ParticipantTask) -> None:
-    for folder in round_state.participant_folder(task).parent.glob(f"{ALONE_LABEL}*"):
+    for folder in round_state.participant_folder(task).parent.glob(f"{ALONE_LABEL}*/"):
         shutil.rmtree(folder, ignore_errors=True)
 
 

@@ -9,7 +9,7 @@ from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.common.formatting import align_columns, format_score
 from fedoperator.verdicts import main_metric
-from fedtrain.contract import drop_memorization
+from fedtrain.contract import select_scores
 
 TITLE = "Scores by participant"
 _MAX_ROWS = 20
@@ -34,7 +34,7 @@ def tabulate(
     tasks = [task for record in records if record for task in record.status.evaluation]
     if not spec.only_evaluates or not tasks:
         return None
-    names = names or sorted({name for task in tasks for name in drop_memorization(task.metrics)})
+    names = names or sorted({name for task in tasks for name in select_scores(task.metrics)})
     rows = [
         (task.name, str(task.samples or "-"), *(format_score(task.metrics.get(n)) for n in names))
         for task in tasks

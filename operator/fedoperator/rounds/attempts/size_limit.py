@@ -18,7 +18,8 @@ TEXT_BUDGET = 240_000
 
 METRICS_BUDGET = 1_500
 """Number of metrics for all tasks of a round together, at about 30 bytes each. Below
-`LARGE_ROUND`, the checks of memorization come on top, at about 300 bytes each."""
+`LARGE_ROUND`, the checks of memorization come on top, at about 300 bytes each, and so do the
+paired counts of Alone."""
 
 LARGE_ROUND = 500
 """With this many participants, a round drops start times, candidates and earlier scores once they
@@ -44,9 +45,11 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
         fits = texts and len(task.last_failure) <= text and len(names) <= limit
         if fits and not large and not isinstance(task, FineTuneStatus):
             return task
-        names = select_metrics(spec, contract.drop_memorization(names), limit)
+        names = select_metrics(spec, contract.select_scores(names), limit)
         if role is Role.EVALUATE and not large:  # a check that lacks a figure counts as none
             names |= dict.fromkeys(contract.MEMORIZATION_METRICS)
+        if role is Role.ALONE and not large:
+            names |= dict.fromkeys(contract.PAIRED_METRICS)
         update: dict[str, object] = {
             "reason": task.reason[:_REASON_LIMIT],
             "message": task.message[:text],

@@ -15,7 +15,7 @@ from fedtrain.contract import (
     NO_PRIVACY,
     LabelSection,
     TrainingFacts,
-    drop_memorization,
+    select_scores,
 )
 
 
@@ -25,7 +25,7 @@ def collect(
     """The facts for the global model of the round `number`. For `rounds`, see `find_scores`."""
     spec = training.spec
     scores = find_scores(training, number, rounds)
-    metrics, totals = drop_memorization(scores.metrics), Totals.from_scores(scores)
+    metrics, totals = select_scores(scores.metrics), Totals.from_scores(scores)
     checked = memorization.count_checked(training, number)
     verdict = _list_choice_rows(training, number) + _list_verdict_rows(spec, scores)
     if scores.constant:

@@ -119,10 +119,13 @@ def _fill_column(
         if task.is_lost:
             why = f"{task.reason or task.state}: {task.message}"
             missing[column] = why[: min(300, _TEXT_BUDGET // cells)]
-        metrics = contract.drop_memorization(task.metrics) if task.state == "Reported" else {}
+        reported = task.metrics if task.state == "Reported" else {}
+        metrics = contract.select_scores(reported)
         if column == "initial":
             metrics = drop_ties(metrics)
         metrics = size_limit.select_metrics(spec, metrics, limit)
+        if column == "alone" and metrics:
+            metrics |= {n: value for n, value in reported.items() if n in contract.PAIRED_METRICS}
         records = {name: count for name, count in (row.records or {}).items() if name != column}
         count = count_records(task.samples, spec.weight.unit, is_recipe=spec.recipe is not None)
         if metrics and count:

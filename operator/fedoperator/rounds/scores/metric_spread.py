@@ -16,7 +16,7 @@ from fedtrain.contract import Role
 def compute(spec: TrainingSpec, evaluations: Sequence[TaskStatus]) -> dict[str, Spread]:
     """For each metric, the evaluators with the worst and the best value."""
     done = [e for e in evaluations if e.state == "Reported"]
-    names = contract.drop_memorization(result_parsing.mean_metrics(spec, evaluations))
+    names = contract.select_scores(result_parsing.mean_metrics(spec, evaluations))
     return {name: _metric_spread(spec, name, done) for name in names}
 
 

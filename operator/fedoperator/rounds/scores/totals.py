@@ -8,7 +8,7 @@ from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.status import BestModel
 from fedoperator.verdicts import coverage
 from fedoperator.verdicts.result import ModelScores
-from fedtrain.contract import drop_memorization
+from fedtrain.contract import select_scores
 
 OVER_RECORDS = "over all records"
 MEAN = "mean over participants"
@@ -58,7 +58,7 @@ class Totals:
     def format(self, separator: str = "  ", equals: str = " ") -> str:
         """`macro_f1 0.9 (over all records)  loss 0.2 (mean over participants)`."""
         groups: dict[str, list[str]] = {OVER_RECORDS: [], MEAN: [], UNWEIGHTED: [], "": []}
-        for name, value in sorted(drop_memorization(self.metrics).items()):
+        for name, value in sorted(select_scores(self.metrics).items()):
             groups[self.describe(name)].append(f"{name}{equals}{value:.4g}")
         return separator.join(
             separator.join(texts) + (f" ({basis})" if basis else "")

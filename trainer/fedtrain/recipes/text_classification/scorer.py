@@ -44,14 +44,14 @@ class LabelScorer(Scorer):
         ((loss, chosen, _),) = outputs
         truth, guess = set(list_labels(record, multi_label=self._is_multi)), set(chosen)
         totals["loss"] += loss
-        totals["right records"] += truth == guess
+        totals.right.append(truth == guess)
         totals.count_labels(found=truth & guess, invented=guess - truth, missed=truth - guess)
 
     def summarize(self, totals: Totals, samples: int) -> dict[str, Any]:
         counts = LabelCounts(
             labels=self._classes,
             **totals.list_label_counts(len(self._classes)),
-            correct=totals["right records"],
+            correct=sum(totals.right),
             total=samples,
             kind="multi_label" if self._is_multi else "single_label",
         )

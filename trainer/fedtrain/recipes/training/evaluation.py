@@ -3,6 +3,7 @@
 import functools
 import math
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import torch
@@ -18,16 +19,22 @@ SORTED_TOGETHER = 256
 """How many test records are in memory at once; sorting them by length saves padding."""
 
 
-def measure(runner: ModelRunner, records: Records) -> dict[str, Any]:
+@dataclass(frozen=True, slots=True)
+class Measurement:
+    """The metrics, and whether each record was `right`, which is empty without an accuracy."""
+
+    metrics: dict[str, Any]
+    right: Sequence[bool] = ()
+
+
+def measure(runner: ModelRunner, records: Records) -> Measurement:
     """The metrics of the model on `records`; collective."""
     return _summarize(
         runner, records, functools.partial(runner.recipe.scorer.count_records, runner)
     )
 
 
-def measure_privately(
-    runner: ModelRunner, records: Records, failures: FailedPasses
-) -> dict[str, Any]:
+def measure_privately(runner: ModelRunner, records: Records, failures: FailedPasses) -> Measurement:
     """Like `measure`, but no record can make it fail or print anything."""
 
     def count_or_skip(some: Sequence[Record]) -> Totals:
@@ -36,23 +43,24 @@ def measure_privately(
         except Exception as error:
             if len(some) == 1:
                 failures.add(error)
+                return Totals(right=[False])
         # Halving finds the records that fail, and the size of micro-batches that fits the memory.
         middle = len(some) // 2
-        halves = (some[:middle], some[middle:]) if middle else ()
+        halves = (some[:middle], some[middle:]) if some else ()
         return sum(map(count_or_skip, halves), Totals())
 
     if not len(records):
-        return {"samples": 0}
+        return Measurement({"samples": 0})
     with discard_output():
-        metrics = _summarize(runner, records, count_or_skip)
+        found = _summarize(runner, records, count_or_skip)
     failures.report(runner.ranks)
-    return metrics
+    return found
 
 
 @torch.no_grad()
 def _summarize(
     runner: ModelRunner, records: Records, count: Callable[[Sequence[Record]], Totals]
-) -> dict[str, Any]:
+) -> Measurement:
     recipe, ranks = runner.recipe, runner.ranks
     recipe.model.eval()
     mine = range(ranks.rank, len(records), ranks.world)
@@ -62,5 +70,12 @@ def _summarize(
     for start in range(0, math.ceil(len(records) / ranks.world), SORTED_TOGETHER):
         with report_batches(start * ranks.world, together, len(records), weight=weight):
             totals += count([records[at] for at in mine[start : start + SORTED_TOGETHER]])
-    totals = sum(ranks.gather(totals), Totals())
-    return recipe.scorer.summarize(totals, len(records)) | {"samples": len(records)}
+    by_rank = ranks.gather(totals)
+    totals = sum(by_rank, Totals())
+    metrics = recipe.scorer.summarize(totals, len(records)) | {"samples": len(records)}
+    if len(totals.right) != len(records):
+        return Measurement(metrics)
+    right = [False] * len(records)
+    for rank, own in enumerate(by_rank):
+        right[rank :: ranks.world] = own.right
+    return Measurement(metrics, right)
