@@ -1,0 +1,52 @@
+"""Lets a corrected manifest replace a training that got stuck before its first round ended.
+
+A change such as another label makes another training. The stuck one has no trained model to lose,
+so the new one may take its --out, in which the old files move to `earlier-<n>/`. The scratch
+folders stay, because they may hold ledgers, and keep each training's files apart by its uid.
+"""
+
+import itertools
+import os
+from pathlib import Path
+from typing import Any
+
+from fedoperator.api.training import Training
+from fedoperator.common.errors import UsageError
+from fedoperator.local import validation
+from fedoperator.runtime.run_directory import RunDir
+
+_MOVED = (
+    *("exchange", "children", "rounds", "logs", "base", "base-folder.txt", "tracking"),
+    *("devices.json", "pauses.json", "status.yaml", "training.yaml"),
+)
+"""The training's own files come last, so that a rerun finishes an interrupted move."""
+
+
+def is_needed(document: dict[str, Any], old: Training) -> bool:
+    """Whether the valid manifest `document` cannot continue `old`, but may replace it.
+
+    Sites have consented to the old training, and a privacy budget may have been spent on it.
+    """
+    model, spec = old.status.global_model, old.spec
+    is_stuck = old.status.phase in ("Blocked", "Failed") and old.status.output is None
+    is_untrained = model is None or model.round == 0
+    is_own = spec.budget is None and not any(one.site for one in spec.participants)
+    if not (is_stuck and is_untrained and is_own and document["metadata"]["name"] == old.name):
+        return False
+    try:
+        validation.validate_training(document, old, is_stopped=True)
+    except UsageError:
+        return True
+    return False
+
+
+def set_aside(folder: RunDir) -> Path:
+    """Move the training in the locked `folder` to a new subfolder, and return that."""
+    candidates = (folder.root / f"earlier-{number}" for number in itertools.count(1))
+    target = next(path for path in candidates if not os.path.lexists(path))
+    target.mkdir()
+    for name in _MOVED:
+        if os.path.lexists(folder.root / name):
+            (folder.root / name).rename(target / name)
+    folder.create_subfolders()
+    return target
