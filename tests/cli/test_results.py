@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from fedoperator.api.label_scores import LabelScore, LabelScores
 from fedoperator.cli import model_download, sdk, table
 from fedoperator.cli.main import main
 from fedoperator.cli.model_download import StoredModel
@@ -29,13 +30,13 @@ def measure(number: int) -> dict[str, float]:
     return {"accuracy": peak.ACCURACY[number], "loss": 10 + number} | OTHERS | check
 
 
-def train(out: Path, **spec: Any) -> str:
+def train(out: Path, samples: int = 1000, **spec: Any) -> str:
     cluster = a_cluster(2, **{"evaluation": {}} | spec).settle()
     while tasks := cluster.active_tasks():
         for task in tasks:
             scores = {}
             if task.role is Role.EVALUATE:
-                scores = {"metrics": measure(task.round), "samples": 1000}
+                scores = {"metrics": measure(task.round), "samples": samples}
             cluster.succeed(task, **scores)
         cluster.settle()
     with (folder := RunDir(out)).lock():
@@ -68,6 +69,21 @@ def test_diff_begins_with_both_results_and_keeps_all_rounds(tmp_path: Path, show
     assert document["unpairedRounds"][1]["a"]["metrics"].keys() >= {*OTHERS, "memorization_auc"}
 
 
+def test_diff_says_if_the_scores_are_of_different_test_records(tmp_path: Path, show) -> None:
+    first, grown = train(tmp_path / "a", rounds=1), train(tmp_path / "b", samples=1500, rounds=1)
+    assert "tested on different records (2,000 and 3,000)" in show("diff", first, grown)
+    assert json.loads(show("diff", first, grown, "-o", "json"))["testRecordsDiffer"]
+    assert "different records" not in show("diff", first, first)
+    same = train(tmp_path / "c", rounds=1)
+    for out, supports in ((first, (900, 1100)), (same, (1, 1999))):
+        scores = {"precision": 1, "recall": 1, "f1": 1}
+        labels = [LabelScore(label=f"l{n}", support=k, **scores) for n, k in enumerate(supports)]
+        folder = RunDir(Path(out))
+        status = folder.read_training().status
+        folder.write_status(status.replace(label_scores=LabelScores(labels=labels, total=2)))
+    assert "(900 and 1 with the label l0)" in show("diff", first, same)
+
+
 @pytest.mark.parametrize(
     ("command", "rounds"), [("diff", 2), ("describe", 2), ("describe", 0), ("models list", 2)]
 )
@@ -92,6 +108,7 @@ def test_export_names_a_better_round_but_predict_does_not(tmp_path, monkeypatch,
         said = capsys.readouterr().err
         assert "using the model of round 3" in said
         assert ("round 2 was better" in said) == is_named
+        assert ("accuracy" in said) == is_named
 
 
 def test_a_fitted_table_loses_no_word(capsys) -> None:

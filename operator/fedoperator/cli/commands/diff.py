@@ -26,6 +26,9 @@ Compare two trainings: first their results, then the spec fields that differ, an
 model digest, main metric, loss and duration. A and B can each be a manifest, the --out directory of
 a local run, or NAME or NAMESPACE/NAME on the cluster.
 
+It warns if the numbers of test records, in all or of a label, show that the two were tested on
+different records. To compare such models, run `fedtrain predict` with each on the same file.
+
 A sha256 digest cannot be compared with a blake3 digest, so such rounds are shown as "unknown"."""
 
 EXIT_DIFFERENT = 3
@@ -66,11 +69,13 @@ def run(options: argparse.Namespace) -> int:
     fields = list(changes.diff(sides[0].spec, sides[1].spec))
     rows = list(compare_rounds(*sides))
     differ = bool(fields) or any(row["same"] is False for row in rows)
+    other_tests = _compare_tests(*sides)
     if options.output == "json":
         changed = [{"field": f, "a": a, "b": b} for f, a, b in fields]
         a, b = (_to_json(side.result) if side.result else None for side in sides)
         document = {
             "results": {"a": a, "b": b},
+            "testRecordsDiffer": bool(other_tests),
             "fields": changed,
             "rounds": [row for row in rows if _is_paired(row)],
             "unpairedRounds": [row for row in rows if not _is_paired(row)],
@@ -83,6 +88,9 @@ def run(options: argparse.Namespace) -> int:
         for label, given, side in zip("AB", (options.a, options.b), sides, strict=True):
             lines = [f"{label}: {given}", *_describe_result(side, names, given, flags)]
             print(*map(escape.line, lines), sep="\n   ")
+        if other_tests:
+            warning = f"A and B were tested on different records ({other_tests})"
+            print(escape.line(f"{warning}, so their scores cannot be compared."))
         print()
     for change in fields:
         print(changes.format_change(*change))
@@ -94,6 +102,27 @@ def run(options: argparse.Namespace) -> int:
         table.print_table(headers, [_cells(row, names) for row in rows], fit=not options.all)
         metric_columns.print_notes(names, *(side.rounds.values() for side in sides))
     return EXIT_DIFFERENT if differ else 0
+
+
+def _compare_tests(a: Side, b: Side) -> str:
+    """What shows that the two results have other test records, or "" if nothing does. A status has
+    no digest of those records, so two sets of the same size and labels pass for the same."""
+    one, other = a.result, b.result
+    if one is None or other is None or not (one.metrics and other.metrics):
+        return ""
+    sizes = [result.coverage.records if result.coverage else None for result in (one, other)]
+    if all(sizes) and sizes[0] != sizes[1]:
+        return f"{sizes[0]:,} and {sizes[1]:,}"
+    supports, other_supports = _count_by_label(one), _count_by_label(other)
+    for label, count in supports.items():
+        if other_supports.get(label, count) != count:
+            return f"{count:,} and {other_supports[label]:,} with the label {label}"
+    return ""
+
+
+def _count_by_label(result: Result) -> dict[str, int]:
+    labels = result.label_scores.labels if result.label_scores else []
+    return {one.label: one.support for one in labels}
 
 
 def _to_json(result: Result) -> dict[str, Any]:

@@ -171,7 +171,9 @@ def export_training(
         model = model_download.locate_model(found, training, selected)
         records = training_reader.read_result_round(found, training, selected.round)
         scores = find_scores(training, selected.round, records)
-        notes = [_name_model(scores.round, result_text.format_scores(training, scores))]
+        # Above the output of `predict`, the training's scores would pass for those of the file.
+        shown = result_text.format_scores(training, scores) if use is export else ""
+        notes = [_name_model(scores.round, shown)]
         notes += model_download.list_warnings(scores)
         if choice is None:
             notes += _list_caveats(training, selected.round)
