@@ -22,6 +22,7 @@ from fedtrain.recipes.text_classification.recipe import TextClassification
 from fedtrain.recipes.token_classification.recipe import TokenClassification
 from fedtrain.recipes.training import batch_invariance, private_passes
 from fedtrain.recipes.training.architectures import FAMILIES
+from fedtrain.recipes.training.context import TaskContext
 from fedtrain.recipes.training.groups import Grouping
 from fedtrain.recipes.training.packing import overwrite_prefix
 from fedtrain.recipes.training.private import PrivateLoop
@@ -326,6 +327,20 @@ def test_frozen_features_have_the_same_bits_in_any_company(tmp_path, family):
     alone = np.concatenate([extractor.extract_apart([record]) for record in records])
     assert together.tobytes() == alone.tobytes()
     np.testing.assert_allclose(together, extractor.extract(records), atol=1e-5)
+
+
+@pytest.mark.promise
+def test_a_device_with_bfloat16_changes_no_bit_of_private_features(tmp_path, monkeypatch):
+    monkeypatch.setattr(TaskContext, "has_budget", True)
+    options = DataOptions(files=("a",), max_length=32, private=True, one_record_per_patient=True)
+    features = set()
+    for bf16 in (False, True):
+        trainer = a_trainer(tmp_path, "bert", FrozenTextClassification, bf16=bf16)
+        create_encoder(trainer.recipe, options)
+        extract, records = trainer.recipe.extractor.extract_apart, make_records(trainer)
+        features.add(extract(records).tobytes())
+        features.add(np.concatenate([extract([record]) for record in records]).tobytes())
+    assert len(features) == 1
 
 
 def test_a_frozen_encoder_remembers_no_record(tmp_path):

@@ -17,11 +17,14 @@ from fedtrain.files.manifest import Manifest
 from fedtrain.files.schema import Schema
 from fedtrain.privacy import budget
 from fedtrain.privacy.accounting import CLIP
+from fedtrain.recipes import script
 from fedtrain.recipes.data import pieces
 from fedtrain.recipes.text_classification.features import FeatureExtractor
+from fedtrain.recipes.text_classification.frozen import FrozenTextClassification
 from fedtrain.recipes.text_classification.recipe import TextClassification
 from fedtrain.recipes.training.batches import pad_records
 from fedtrain.recipes.training.own_records import OwnRecords
+from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.sealing.fixed_point import find_unsealable
 from tests.support.privacy.hospital import BUDGET
 from tests.support.privacy.language import BATCH, PATIENTS, run_on_two_ranks, watch_steps
@@ -144,16 +147,20 @@ def test_ranks_never_train_on_two_versions_of_a_growing_file(site, tmp_path):
 
 
 def count_extracted(site):
-    """A list that gets the number of records of each pass through the frozen encoder."""
-    encode, sizes = FeatureExtractor._encode, []
+    """A list that gets the number of records of each call of the frozen encoder's `extract`."""
+    extract, encode, sizes = FeatureExtractor.extract, FeatureExtractor._encode, []
 
-    def note(extractor, batch):
-        sizes.append(len(batch["input_ids"]))
+    def note(extractor, records):
+        sizes.append(len(records))
+        return extract(extractor, records)
+
+    def fail_on_one_word(extractor, batch):
         if 77 in batch["input_ids"]:
             raise MemoryError
         return encode(extractor, batch)
 
-    site.patch.setattr(FeatureExtractor, "_encode", note)
+    site.patch.setattr(FeatureExtractor, "extract", note)
+    site.patch.setattr(FeatureExtractor, "_encode", fail_on_one_word)
     return sizes
 
 
@@ -177,6 +184,43 @@ def test_a_frozen_base_sees_each_record_once_and_only_the_head_is_sent(site):
     assert sizes.count(len(site.rows)) == 1
     assert site.update(second).size == 32 + 3 * 32 + 3
     assert site.update(second).any()
+
+
+def load_frozen(folder, kind="bert", *, bf16=False):
+    save_base(folder, an_encoder(kind, initializer_range=0.1))
+    words = f"--labels={json.dumps(LABELS)}", "--freeze-base"
+    return build_recipe(FrozenTextClassification, folder, *words, bf16=bf16)
+
+
+@pytest.mark.parametrize("kind", ["bert", "roberta", "mpnet", "llama"])
+def test_a_frozen_encoder_computes_in_the_precision_of_its_device(tmp_path, kind):
+    exact, narrow = (load_frozen(tmp_path, kind, bf16=bf16) for bf16 in (False, True))
+    records = [{"input_ids": list(range(4, 4 + length))} for length in (3, 25, 9)]
+    expected, found = (one.extractor.extract(records) for one in (exact, narrow))
+    assert found.dtype == np.float32
+    assert 1e-4 < np.linalg.norm(found - expected, axis=1).max() < 0.02
+    assert narrow.model.export_texts == exact.model.export_texts
+
+
+def test_a_long_text_pads_no_short_ones_and_the_head_needs_one_pass(tmp_path):
+    recipe, shapes = load_frozen(tmp_path), []
+    embedding = recipe._base.get_input_embeddings()
+    embedding.register_forward_pre_hook(lambda _, given: shapes.append(given[0].shape))
+    records = [{"input_ids": [5] * length, "labels": [0]} for length in [4] * 20 + [30]]
+    batch = pad_records(recipe.scorer.prepare_cases(records))
+    assert shapes == [(1, 30), (20, 4)]
+    assert len(ModelRunner(recipe).split(batch, training=True)) == 1
+
+
+def test_cached_features_of_another_precision_are_not_used(site):
+    site.begin("--freeze-base")
+    sizes, updates = count_extracted(site), []
+    for attempt, bf16 in enumerate([False, True, False], 1):
+        site.patch.setattr(script, "has_fast_bf16", lambda bf16=bf16: bf16)
+        site.run(task := site.task(1, attempt))
+        updates.append(site.update(task).tolist())
+    assert updates[0] == updates[2] != updates[1]
+    assert sizes.count(len(site.rows)) == 2
 
 
 def test_a_head_can_be_sealed_and_training_leaves_its_center_alone(site):

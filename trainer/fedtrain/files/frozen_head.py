@@ -84,7 +84,7 @@ def export(
             shutil.copyfile(source / name, out / name)
     # The card reads this. A config with a single output refuses the value for one label.
     problem_type = _MULTI_LABEL if config.get("problem_type") == _MULTI_LABEL else None
-    # The head was trained on features in float32, whatever dtype the weights are stored in.
+    # Any hardware can compute in float32, whatever dtype the weights are stored in.
     dtypes = dict.fromkeys(("dtype", "torch_dtype"), "float32")
     _update(out / "config.json", dtypes | {"problem_type": problem_type})
     tokenizer = {"padding_side": "right", "truncation_side": "right", "pad_token": pad_token}

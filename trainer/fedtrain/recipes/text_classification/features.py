@@ -24,13 +24,19 @@ from fedtrain.recipes.training.loading import count_vocabulary
 from fedtrain.supervisor.progress import tracker
 
 _BATCH_TOKENS = {"cpu": 1024, "cuda": 16384}
+_PADDING_PER_PASS = {"cpu": 64, "cuda": 1024}
+"""The tokens of padding that take about as long as one more pass; an estimate for a GPU."""
 _SORTED_TOGETHER = 1024
 
 
 class FeatureExtractor:
-    """Gives the normalized mean of an encoder's outputs over the tokens of a text."""
+    """Gives the normalized mean of an encoder's outputs over the tokens of a text.
 
-    def __init__(self, encoder: Any, tokenizer: Any) -> None:
+    With `bf16`, the encoder computes in bfloat16, but the mean is still taken in float32.
+    """
+
+    def __init__(self, encoder: Any, tokenizer: Any, *, bf16: bool = False) -> None:
+        self.bf16 = bf16
         self._encoder, self._tokenizer = encoder.eval().requires_grad_(False), tokenizer
         if torch.cuda.is_available():
             encoder.to(torch.device("cuda", int(os.environ.get("LOCAL_RANK", "0"))))
@@ -46,7 +52,8 @@ class FeatureExtractor:
     def _encode_in_parts(self, batch: Batch) -> NDArray[np.float32]:
         """Encode `batch`, in smaller parts from now on if the GPU is too small for one."""
         features = []
-        for part in split_batch(batch, size=None, tokens=self._tokens):
+        waste = _PADDING_PER_PASS[self._encoder.device.type]
+        for part in split_batch(batch, size=None, tokens=self._tokens, waste=waste):
             try:
                 features.append(self._encode(part))
                 continue
@@ -64,6 +71,7 @@ class FeatureExtractor:
         The coordinator chooses the model, which might mix the records of a batch, and must not
         learn from a failure that a record exists.
         """
+        assert not self.bf16, "`BatchInvariance` keeps records apart only in float32"
         records = [_keep_tokens(record) for record in records]
         features = np.empty((len(records), self.size), np.float32)
         snapshot = ModelSnapshot(self._encoder, persistent=True)
@@ -114,7 +122,10 @@ class FeatureExtractor:
     def _encode(self, batch: Batch) -> NDArray[np.float32]:
         on_device = {name: rows.to(self._encoder.device) for name, rows in batch.items()}
         inputs = select_inputs(on_device, self._tokenizer)
-        outputs = self._encoder(**inputs)[0] * inputs["attention_mask"][..., None]
+        dtype = torch.bfloat16 if self.bf16 else None
+        with torch.autocast(self._encoder.device.type, dtype, enabled=self.bf16):
+            states = self._encoder(**inputs)[0]
+        outputs = states.float() * inputs["attention_mask"][..., None]
         return functional.normalize(outputs.sum(dim=1)).cpu().numpy()
 
 
@@ -125,14 +136,16 @@ def _keep_tokens(record: Record) -> Record:
 class FeatureDataset:
     """The records with their `features`, which are as sensitive as the tokens and go with them.
 
-    `digest` is the base model's. Features of another size would be read as those of other records.
+    The file is named after the base model's `digest` and the encoder's precision, because the
+    features depend on both.
     """
 
     def __init__(
         self, records: TokenDataset, extractor: FeatureExtractor, digest: str, *, private: bool
     ) -> None:
         self._records, stem = records, records.stem
-        path = stem.with_suffix(f".{digest.rpartition(':')[2]}.features")
+        precision = "bfloat16" if extractor.bf16 else "float32"
+        path = stem.with_suffix(f".{digest.rpartition(':')[2]}.{precision}.features")
         with locks.hold_lock(stem.with_suffix(".lock")):  # One rank computes, and the others wait.
             if not path.exists():
                 _write(path, _extract_all(records, extractor, private=private))

@@ -92,15 +92,17 @@ class FrozenTextClassification(TextClassification):
             check_head_is_kept(folder, settings.label_names, freezes_base=True)
         self._folder = folder
         self.classes, config = settings.label_names, heads.load_config(folder)
+        # Only in float32 can `extract_apart` keep the records of a pass from affecting each other.
+        bf16 = bf16 and not self.context.is_private
         self._base, tokenizer, missing = load_pretrained(
-            AutoModel, folder, settings, heads.KIND, bf16=False, frozen=True, config=config
+            AutoModel, folder, settings, heads.KIND, bf16=bf16, frozen=True, config=config
         )
         if lost := [name for name in missing if not name.startswith("pooler.")]:
             raise unsupported_error(f"has no weights for {min(lost)}", heads.KIND)
         heads.prepare_tokenizer(self._base, tokenizer, settings)
         heads.check_padding(self._base, tokenizer)
-        self.extractor = FeatureExtractor(self._base, tokenizer)
-        described = self._base.config.to_diff_dict()
+        self.extractor = FeatureExtractor(self._base, tokenizer, bf16=bf16)
+        described = self._base.config.to_diff_dict() | {"dtype": "float32"}  # that of the export
         described |= {"id2label": dict(enumerate(self.classes)), "problem_type": self.problem_type}
         texts = frozen_head.describe(described, tokenizer.model_max_length, tokenizer.pad_token)
         names = torch.from_numpy(self.extractor.extract(tokenize_names(self.classes, tokenizer)))
