@@ -175,7 +175,9 @@ def test_a_private_pass_has_one_record_whatever_the_micro_batch(plan: Planner) -
 
 def test_a_frozen_base_and_an_evaluation_need_no_gradients(plan: Planner) -> None:
     weights = 4 * 335e6 / GIB
-    assert weights < plan.count(config=BERT_LARGE, recipe=CLASSIFY | {"freezeBase": True}) < 2.5
+    frozen = CLASSIFY | {"freezeBase": True}
+    assert weights / 2 < plan.count(config=BERT_LARGE, recipe=frozen) < 1.9
+    assert weights < plan.count(config=BERT_LARGE, recipe=frozen, **BUDGET) < 2.5
     assert plan.count(config=BERT_LARGE, recipe=CLASSIFY) > 4 * weights
     tests = {"data": {"testFiles": ["test.jsonl"]}}
     assert plan.count(recipe=tests, rounds=0, evaluation={}) < plan.count() / 2

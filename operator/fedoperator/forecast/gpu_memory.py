@@ -91,7 +91,8 @@ def estimate_peak(model: ModelShape, setup: Setup) -> int:
     step = _Step(model, setup)
     if setup.frozen:
         tokens = step.width if setup.private else max(step.width, _FEATURE_TOKENS)
-        return round(4 * step.parameters + tokens * step.count_passing(4))
+        weights = (4 if setup.private else 2) * step.parameters
+        return round(weights + tokens * step.count_passing(4))
     return round(step.count_weights() + (step.train() if setup.trains else step.evaluate()))
 
 
