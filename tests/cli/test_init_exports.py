@@ -101,6 +101,11 @@ def test_a_missing_column_shows_the_columns_of_each_file(init):
         assert all(word in said for word in ("a.csv:\n", "b.jsonl:\n", "  intent ", "repeat its"))
 
 
+def test_an_export_without_rows_is_not_said_to_lack_columns(init):
+    files = export("a.csv"), export("b.csv"), export("c.csv", ["body", "label"], count=0)
+    assert "c.csv has no usable record" in init(*files, "--text=text", "--text=body", code=1)
+
+
 def test_the_table_of_columns_has_values_even_if_a_name_is_repeated(init):
     said = init(export("jira.csv", ["Headline", "Kind", "Comment", "Comment", "Team"]), code=1)
     assert "Kind 2 in 60 card_arrival Comment not readable" in " ".join(said.split())

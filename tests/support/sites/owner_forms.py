@@ -65,9 +65,11 @@ class OwnerPage:
         return ANSWERS[action](self.server, values | edits)
 
 
-def a_ticket_recipe(labels: Sequence[str] = ("cards", "loans"), **task: Any) -> Offer:
+def a_ticket_recipe(
+    labels: Sequence[str] = ("cards", "loans"), hold_out: float | None = None, **task: Any
+) -> Offer:
     columns = {"text": "Message", "label": "Queue", "patient": "customer_no"}
-    data = {"files": ["train.*"], "testFiles": ["test.*"], "columns": columns}
+    data = {"files": ["train.*"], "testFiles": ["test.*"], "columns": columns, "holdOut": hold_out}
     spec = recipe.Recipe(name="TextClassification", data=data, labels=list(labels))
     command, args = recipe.build_command(spec.name), spec.build_arguments(None, lora=False)
     return an_offer({"budget": BUDGET, **task}, command=command, args=args)

@@ -8,6 +8,7 @@ from pathlib import Path
 from fedtrain.contract.splitting import SplitRequest
 from fedtrain.errors import DataError
 from fedtrain.recipes.data.columns import Columns
+from fedtrain.recipes.data.formats import get_format
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.splitting import layouts
 from fedtrain.recipes.splitting.discovery import SAMPLE, SplitError
@@ -68,7 +69,9 @@ def _is_each(request: SplitRequest, names: Sequence[str]) -> bool:
 def _has_column(path: Path, options: LayoutOptions, name: str) -> bool:
     records = layouts.read_plainly(path, options, Columns({"any": name}, [(("any",), ())]))
     try:
-        first = itertools.islice(records, SAMPLE)
-        return any(not isinstance(record.values, UnusableRecord) for record in first)
+        first = list(itertools.islice(records, SAMPLE))
     except DataError:
         return False  # If the file is damaged instead, the recipe's reader reports that.
+    if not first:
+        return get_format(path).is_table  # It has a header, but no rows.
+    return any(not isinstance(record.values, UnusableRecord) for record in first)
