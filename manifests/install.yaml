@@ -9030,8 +9030,9 @@ spec:
                 use it; remove it, and set spec.rounds to the number of steps
               fieldPath: .recipe.epochs
             - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
-                || (!has(self.recipe) || self.recipe.batchSize == 8 || (has(self.evaluation) && has(self.evaluation.baselines)
-                && ''Alone'' in self.evaluation.baselines) || (has(self.personalization) && has(self.personalization.fineTune)))'
+                || (!has(self.recipe) || !has(self.recipe.batchSize) || self.recipe.batchSize == 8
+                || (has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
+                || (has(self.personalization) && has(self.personalization.fineTune)))'
               message: with shared noise, a round is one step, so only the baseline Alone and fineTune
                 use it; remove it, and set privacy.sampleRate
               fieldPath: .recipe.batchSize
@@ -9043,14 +9044,16 @@ spec:
                 use it; remove it, and set strategy.learningRate
               fieldPath: .recipe.learningRate
             - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
-                || (!has(self.recipe) || !has(self.recipe.schedule) || (has(self.evaluation) && has(self.evaluation.baselines)
-                && ''Alone'' in self.evaluation.baselines) || (has(self.personalization) && has(self.personalization.fineTune)))'
+                || (!has(self.recipe) || !has(self.recipe.schedule) || self.recipe.schedule == ''Constant''
+                || (has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
+                || (has(self.personalization) && has(self.personalization.fineTune)))'
               message: with shared noise, a round is one step, so only the baseline Alone and fineTune
                 use it; remove it, and set a constant strategy.learningRate
               fieldPath: .recipe.schedule
             - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
-                || (!has(self.recipe) || self.recipe.warmup == 0.0 || (has(self.evaluation) && has(self.evaluation.baselines)
-                && ''Alone'' in self.evaluation.baselines) || (has(self.personalization) && has(self.personalization.fineTune)))'
+                || (!has(self.recipe) || !has(self.recipe.warmup) || self.recipe.warmup == 0.0 ||
+                (has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
+                || (has(self.personalization) && has(self.personalization.fineTune)))'
               message: with shared noise, a round is one step, so only the baseline Alone and fineTune
                 use it; remove it, and set a constant strategy.learningRate
               fieldPath: .recipe.warmup
@@ -11329,7 +11332,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -11462,7 +11466,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -11598,7 +11603,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -11730,7 +11736,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -11884,7 +11891,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -12017,7 +12025,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -12164,7 +12173,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -12384,7 +12394,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -12667,7 +12678,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -12880,7 +12892,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -13016,7 +13029,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -13164,7 +13178,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including

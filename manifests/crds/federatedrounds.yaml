@@ -432,7 +432,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -565,7 +566,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -701,7 +703,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -833,7 +836,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -987,7 +991,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -1120,7 +1125,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -1267,7 +1273,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -1487,7 +1494,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -1770,7 +1778,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -1983,7 +1992,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -2119,7 +2129,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -2267,7 +2278,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including

@@ -4346,8 +4346,9 @@ spec:
                 use it; remove it, and set spec.rounds to the number of steps
               fieldPath: .recipe.epochs
             - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
-                || (!has(self.recipe) || self.recipe.batchSize == 8 || (has(self.evaluation) && has(self.evaluation.baselines)
-                && ''Alone'' in self.evaluation.baselines) || (has(self.personalization) && has(self.personalization.fineTune)))'
+                || (!has(self.recipe) || !has(self.recipe.batchSize) || self.recipe.batchSize == 8
+                || (has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
+                || (has(self.personalization) && has(self.personalization.fineTune)))'
               message: with shared noise, a round is one step, so only the baseline Alone and fineTune
                 use it; remove it, and set privacy.sampleRate
               fieldPath: .recipe.batchSize
@@ -4359,14 +4360,16 @@ spec:
                 use it; remove it, and set strategy.learningRate
               fieldPath: .recipe.learningRate
             - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
-                || (!has(self.recipe) || !has(self.recipe.schedule) || (has(self.evaluation) && has(self.evaluation.baselines)
-                && ''Alone'' in self.evaluation.baselines) || (has(self.personalization) && has(self.personalization.fineTune)))'
+                || (!has(self.recipe) || !has(self.recipe.schedule) || self.recipe.schedule == ''Constant''
+                || (has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
+                || (has(self.personalization) && has(self.personalization.fineTune)))'
               message: with shared noise, a round is one step, so only the baseline Alone and fineTune
                 use it; remove it, and set a constant strategy.learningRate
               fieldPath: .recipe.schedule
             - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
-                || (!has(self.recipe) || self.recipe.warmup == 0.0 || (has(self.evaluation) && has(self.evaluation.baselines)
-                && ''Alone'' in self.evaluation.baselines) || (has(self.personalization) && has(self.personalization.fineTune)))'
+                || (!has(self.recipe) || !has(self.recipe.warmup) || self.recipe.warmup == 0.0 ||
+                (has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
+                || (has(self.personalization) && has(self.personalization.fineTune)))'
               message: with shared noise, a round is one step, so only the baseline Alone and fineTune
                 use it; remove it, and set a constant strategy.learningRate
               fieldPath: .recipe.warmup

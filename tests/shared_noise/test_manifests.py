@@ -19,6 +19,9 @@ VALID = {
     "a frozen A": with_recipe() | {"adapters": {"rank": 8, "aggregation": "FrozenA"}},
     "steps for Alone": with_recipe(**LOCAL_STEPS) | {"evaluation": {"baselines": ["Alone"]}},
     "steps for fineTune": with_recipe(**LOCAL_STEPS) | {"personalization": {"fineTune": {}}},
+    "a stored schedule": with_recipe(schedule="Constant"),
+    "a stored schedule that fineTune replaces": with_recipe(schedule="Constant")
+    | {"personalization": {"fineTune": {"parameters": {"schedule": "Linear"}}}},
     "a lower quorum": SHARED | {"strategy": {"name": "FedYogi"}, "quorum": {"minimum": 3}},
 }
 

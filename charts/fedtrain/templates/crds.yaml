@@ -7120,8 +7120,9 @@ spec:
                 use it; remove it, and set spec.rounds to the number of steps
               fieldPath: .recipe.epochs
             - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
-                || (!has(self.recipe) || self.recipe.batchSize == 8 || (has(self.evaluation) && has(self.evaluation.baselines)
-                && ''Alone'' in self.evaluation.baselines) || (has(self.personalization) && has(self.personalization.fineTune)))'
+                || (!has(self.recipe) || !has(self.recipe.batchSize) || self.recipe.batchSize == 8
+                || (has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
+                || (has(self.personalization) && has(self.personalization.fineTune)))'
               message: with shared noise, a round is one step, so only the baseline Alone and fineTune
                 use it; remove it, and set privacy.sampleRate
               fieldPath: .recipe.batchSize
@@ -7133,14 +7134,16 @@ spec:
                 use it; remove it, and set strategy.learningRate
               fieldPath: .recipe.learningRate
             - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
-                || (!has(self.recipe) || !has(self.recipe.schedule) || (has(self.evaluation) && has(self.evaluation.baselines)
-                && ''Alone'' in self.evaluation.baselines) || (has(self.personalization) && has(self.personalization.fineTune)))'
+                || (!has(self.recipe) || !has(self.recipe.schedule) || self.recipe.schedule == ''Constant''
+                || (has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
+                || (has(self.personalization) && has(self.personalization.fineTune)))'
               message: with shared noise, a round is one step, so only the baseline Alone and fineTune
                 use it; remove it, and set a constant strategy.learningRate
               fieldPath: .recipe.schedule
             - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
-                || (!has(self.recipe) || self.recipe.warmup == 0.0 || (has(self.evaluation) && has(self.evaluation.baselines)
-                && ''Alone'' in self.evaluation.baselines) || (has(self.personalization) && has(self.personalization.fineTune)))'
+                || (!has(self.recipe) || !has(self.recipe.warmup) || self.recipe.warmup == 0.0 ||
+                (has(self.evaluation) && has(self.evaluation.baselines) && ''Alone'' in self.evaluation.baselines)
+                || (has(self.personalization) && has(self.personalization.fineTune)))'
               message: with shared noise, a round is one step, so only the baseline Alone and fineTune
                 use it; remove it, and set a constant strategy.learningRate
               fieldPath: .recipe.warmup
@@ -9421,7 +9424,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -9554,7 +9558,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -9690,7 +9695,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -9822,7 +9828,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -9976,7 +9983,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -10109,7 +10117,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -10256,7 +10265,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including
@@ -10476,7 +10486,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -10759,7 +10770,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -10972,7 +10984,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -11108,7 +11121,8 @@ spec:
                         people.
                     weight:
                       type: number
-                      description: Share of the participant in the weighted mean of the updates, n_k/n.
+                      description: Share of the participant in the weighted mean of the updates; see
+                        spec.weight.
                     seconds:
                       type: number
                       description: Duration of the task in seconds, as its process measured it, including
@@ -11256,7 +11270,8 @@ spec:
                       It is absent for an update with shared noise, where nobody counts people.
                   weight:
                     type: number
-                    description: Share of the participant in the weighted mean of the updates, n_k/n.
+                    description: Share of the participant in the weighted mean of the updates; see
+                      spec.weight.
                   seconds:
                     type: number
                     description: Duration of the task in seconds, as its process measured it, including

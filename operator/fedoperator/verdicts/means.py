@@ -13,8 +13,8 @@ _PERPLEXITY = re.compile("(?!(.*_)?log_)(.*_)?(perplexity|ppl)")
 
 
 def weigh(spec: TrainingSpec, samples: Mapping[str, int | None]) -> dict[str, float]:
-    """Each evaluator's weight by spec.weight with its limit, as in training. All weights are equal
-    if an evaluator reported no samples."""
+    """Each evaluator's weight by spec.weight with its limit. All weights are equal if
+    an evaluator reported no samples."""
     by = spec.weight.unit if all(samples.values()) else "Uniform"
     return {
         name: contract.compute_weight(count or 0, by, spec.weight.max)

@@ -36,7 +36,7 @@ def _check_strategy(spec: TrainingSpec) -> Iterator[tuple[str, str]]:
     if spec.recipe is not None and not spec.only_evaluates and spec.strategy.info.counts_steps:
         message = (
             f"a recipe cannot use {spec.strategy.name}, which needs SGD instead of AdamW; remove "
-            "it, and for participants of unequal size, set weight: {by: Uniform}"
+            "it, and FedAvg's default weights will suit participants of unequal size"
         )
         yield "spec.strategy", message
 
