@@ -2,6 +2,7 @@
 
 import pytest
 
+from fedoperator.api.recipe_defaults import RecipeDefaults
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster
@@ -138,6 +139,17 @@ def test_a_recipe_gets_a_deadline_for_each_round_of_work_and_at_least_ten(
     cluster = with_a_long_fine_tuning(length, parameters)
     cluster.mark_ready(cluster.task("north", Role.PERSONALIZE))
     cluster.settle().advance_time(minutes=minutes - 1)
+    assert list_states(cluster)["north"] == "Running"
+    cluster.advance_time(minutes=2)
+    assert list_states(cluster)["north"] == "Late"
+
+
+def test_that_deadline_counts_the_epochs_that_the_training_has_kept():
+    cluster = with_a_long_fine_tuning({}, {"epochs": 2})
+    status = cluster.training.status.replace(recipe_defaults=RecipeDefaults(epochs=0.1))
+    cluster.training = cluster.training.replace(status=status)
+    cluster.mark_ready(cluster.task("north", Role.PERSONALIZE))
+    cluster.settle().advance_time(minutes=199)
     assert list_states(cluster)["north"] == "Running"
     cluster.advance_time(minutes=2)
     assert list_states(cluster)["north"] == "Late"

@@ -5,6 +5,10 @@ import random
 
 import pytest
 
+from fedoperator.api.status import TrainingStatus
+from fedoperator.rounds.status import training_status
+from fedoperator.rounds.status.warnings import of_training
+from fedoperator.tracking import run_data
 from fedtrain import contract
 from fedtrain.contract import BALANCED, Role, compute_weights
 from tests.support.rounds.simulator import a_cluster, a_training
@@ -68,11 +72,47 @@ def test_raising_the_rounds_replays_no_records():
     assert read_tasks(cluster) == (0.2, 0.004, "Linear")
 
 
-def test_a_training_of_an_earlier_release_keeps_its_length_and_rate():
-    cluster = start(recipe={"schedule": "Constant"})
+def start_with_earlier_release(recipe=None, **spec):
+    cluster = start(None, recipe={"schedule": "Constant"} | (recipe or {}), **spec)
     status = cluster.training.status.replace(started_with=None, recipe_defaults=None)
     cluster.training = cluster.training.replace(status=status)
-    assert read_tasks(cluster.in_round(3)) == (1, 0.0002, "Constant")
+    return cluster
+
+
+def test_a_training_of_an_earlier_release_keeps_its_length_and_rate():
+    assert read_tasks(start_with_earlier_release().in_round(3)) == (1, 0.0002, "Constant")
+
+
+@pytest.mark.parametrize(
+    ("begin", "recipe", "expected"),
+    [
+        (start, {}, (0.2, 0.004, "Linear")),
+        (start, {"schedule": "Constant"}, (0.2, 0.002, "Constant")),
+        (start_with_earlier_release, {}, (1, 0.0002, "Constant")),
+        (start_with_earlier_release, {"learningRate": 0.01}, (1, 0.01, "Constant")),
+    ],
+)
+def test_an_erased_status_changes_neither_length_nor_rate(begin, recipe, expected):
+    cluster = begin(recipe=recipe).in_round(2)
+    cluster.training = cluster.training.replace(status=TrainingStatus())
+    for record in cluster.rounds.values():
+        cluster.training = training_status.restore(cluster.training, record)
+    assert read_tasks(cluster.in_round(3)) == expected
+
+
+def test_a_fine_tuning_is_compared_with_the_length_that_the_rounds_have():
+    tuning = {"fineTune": {"parameters": {"epochs": 2}}}
+    cluster = start(personalization=tuning).edit_spec(rounds=15).in_round(2)
+    shown = of_training.list_warnings(cluster.training, [])
+    for warnings in (cluster.events, shown):
+        (message,) = (one.message for one in warnings if one.reason == "ManyEpochs")
+        assert "for 5 epochs" in message
+
+
+def test_a_tracker_gets_the_chosen_values():
+    params = run_data.build_run(start().training).params
+    names = ("epochs", "learningRate", "schedule")
+    assert [params[f"recipe.{name}"] for name in names] == ["0.2", "0.004", "Linear"]
 
 
 @pytest.mark.parametrize(("recipe", "last"), [({}, 7), ({"epochs": 0.2}, 3)])

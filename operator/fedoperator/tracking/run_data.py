@@ -202,7 +202,7 @@ def _add_prefix(subject: str, values: Mapping[str, float]) -> Iterator[tuple[str
 
 
 def _params(training: Training) -> dict[str, str]:
-    document = training.spec.to_dict()
+    document = training.effective_spec.to_dict()
     flat: dict[str, str] = {}
     for field in immutability.IMMUTABLE_FIELDS:
         path = [to_camel(name) for name in field.split(".")]

@@ -78,7 +78,7 @@ def build(
     )
     if status.phase == "Blocked" or status.output is not None:
         return built
-    finish = expected_end.expect_finish(training.spec, current, built)
+    finish = expected_end.expect_finish(training.effective_spec, current, built)
     # An end that has come says nothing, and would change with every refresh.
     return built.replace(finishes_at=truncate_time(finish)) if finish and finish > now else built
 

@@ -13,7 +13,7 @@ def list_events(
 ) -> list[LastingWarning]:
     """An edit repeats those of the spec and of the latest rounds, because the earlier spec is
     unknown. So are older rounds, so a warning that returns after them is given again."""
-    spec, before = training.spec, training.status
+    spec, before = training.effective_spec, training.status
     given, events = Given(), []
     if after.observed_generation != before.observed_generation:
         events += given.add_new(of_spec.list_warnings(spec, is_local=training.is_local))

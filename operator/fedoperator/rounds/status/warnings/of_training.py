@@ -52,8 +52,8 @@ def list_warnings(training: Training, rounds: Iterable[FederatedRound]) -> list[
     """Each warning once. Of one that several `rounds` have, this is the newest, and of
     one that keeps finding new subjects, the newest few."""
     newest_first = sorted(rounds, key=lambda rnd: -rnd.spec.round)
-    given = Given()
-    warnings = given.add_new(of_spec.list_warnings(training.spec, is_local=training.is_local))
+    given, spec = Given(), training.effective_spec
+    warnings = given.add_new(of_spec.list_warnings(spec, is_local=training.is_local))
     return limit_similar(warnings + given.add_new(list_without_spec(training, newest_first)))
 
 
