@@ -63,7 +63,7 @@ def test_each_manifest_takes_each_protection(tmp_path, chain, source, protection
         assert ("memorization" in spec["evaluation"]) == (noise is None)
         assert ("removed spec.evaluation.memorization, because" in printed) == bool(noise)
     if source == "README":
-        assert ("weight" in spec) == (noise != "Shared")
+        assert ("weight" in spec) == (protection == "sealed")
         assert "fineTune" in spec["personalization"]
     if protection == "sealed":
         assert (spec["strategy"]["normBound"], spec["weight"]) == (2, {"by": "Uniform"})
@@ -89,7 +89,7 @@ def test_a_second_protection_can_follow_the_first(tmp_path, chain, first, second
 def test_a_tuned_manifest_loses_only_what_its_protection_forbids(tmp_path, chain, protection):
     with manifest.edit(file := write_source(tmp_path, "README")) as found:
         spec = found.training["spec"]
-        del spec["recipe"]["epochs"], spec["personalization"]
+        del spec["personalization"]
         spec["recipe"] |= {"duration": "5m", "headStart": True, "packing": True, "fsdp": True}
         spec |= {"weight": {"by": "Tokens"}, "adapters": {"rank": 8}, "optimizerState": "Keep"}
         spec |= {"stop": {"metric": "loss", "patience": 2}, "keep": {"best": 2, "metric": "loss"}}

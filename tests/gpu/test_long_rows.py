@@ -17,6 +17,7 @@ pytestmark = pytest.mark.gpu
 
 SHORT = [40, 30, 20, 10]
 WHOLE = {"maxLength": WHOLE_LENGTH}
+ONE_STEP = {"steps": 1, "batchSize": 1 + len(SHORT), **WHOLE}
 
 
 @pytest.fixture
@@ -46,7 +47,8 @@ def list_passes(site, task, words=()):
 def test_short_records_get_the_same_passes_and_probes_as_with_1024(site, words):
     begin(site, context=2048, inner=32, layers=1)
     write_answers(site.data, SHORT)
-    usual, whole = site.task(1, 1, maxLength=1024), site.task(1, 2, **WHOLE)
+    step = {"steps": 1, "batchSize": len(SHORT)}
+    usual, whole = site.task(1, 1, maxLength=1024, **step), site.task(1, 2, **WHOLE, **step)
     assert list_passes(site, whole, words) == list_passes(site, usual, words)
     assert (site.update(whole) == site.update(usual)).all()
     usual = site.exchange.evaluate(round=1, parameters={"maxLength": 1024})
@@ -58,7 +60,8 @@ def test_short_records_get_the_same_passes_and_probes_as_with_1024(site, words):
 def test_only_the_long_record_is_recomputed(site, capfd):
     begin(site)
     write_answers(site.data, [2000, *SHORT])
-    words, large, small = ("--micro-batch-size=1",), site.task(**WHOLE), site.task(1, 2, **WHOLE)
+    words = ("--micro-batch-size=1",)
+    large, small = site.task(**ONE_STEP), site.task(1, 2, **ONE_STEP)
     assert list_passes(site, large, words)[-5:-3] == [((1, 2048), False), ((1, 64), False)]
     leave_free(190)
     assert list_passes(site, small, words)[-5:-3] == [((1, 2048), True), ((1, 64), False)]
@@ -70,7 +73,7 @@ def test_one_record_that_the_card_cannot_hold_is_cut_but_more_fail(site, capfd):
     begin(site)
     write_answers(site.data, [7000, *SHORT])
     leave_free(70)
-    site.run(task := site.task(**WHOLE))
+    site.run(task := site.task(**ONE_STEP))
     assert "cut 1 of 5 records at " in "".join(capfd.readouterr())
     assert 1024 < site.exchange.receipt(task).samples < 7000
     write_answers(site.data, [7000, 7000, *SHORT])
@@ -102,7 +105,7 @@ def test_sharded_ranks_stay_in_step_while_one_recomputes_a_cut_record(site):
         "torch.cuda.set_device(int(os.environ['RANK']))\nleave_free(190)"
     )
     env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}
-    task, words = site.task(fsdp=True, **WHOLE), [*site.words, "--micro-batch-size=1"]
+    task, words = site.task(fsdp=True, **ONE_STEP), [*site.words, "--micro-batch-size=1"]
     script = write_script(site, setup=setup)
     ended = site.exchange.run(script, task, processes=2, arguments=words, env=env)
     assert ended.code == 0, ended.log

@@ -54,7 +54,7 @@ def train_alone_and_on_two(
         pytest.skip("needs a GPU with bfloat16")
     site.patch.setattr(script, "has_fast_bf16", lambda: bf16)
     site.begin()
-    options["batchSize"] = 3  # in the last step, one rank has no record
+    options["epochs"] = 2  # in two of the steps, one rank has no record
     one, two = site.task(**options), site.task(1, 2, fsdp=fsdp, **options)
     site.run(one)
     ended = site.exchange.run(

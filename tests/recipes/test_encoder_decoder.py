@@ -243,8 +243,8 @@ def test_a_training_that_began_without_the_encoder_does_not_continue(site, lora)
 def test_two_ranks_make_the_update_of_one(site, kind, fsdp, lora):
     save_base(kind, site.base)
     site.begin("--micro-batch-size=1", *["--lora"] * lora)
-    site.run(one := site.task(batchSize=3))  # In the last step, one rank has no record.
-    two = site.task(1, 2, batchSize=3, fsdp=fsdp, gradientCheckpointing=True)
+    site.run(one := site.task(epochs=2))  # In two of the steps, one rank has no record.
+    two = site.task(1, 2, epochs=2, fsdp=fsdp, gradientCheckpointing=True)
     env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}
     ended = site.exchange.run(write_script(site), two, processes=2, arguments=site.words, env=env)
     assert ended.code == 0, ended.log

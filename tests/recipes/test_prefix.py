@@ -183,13 +183,13 @@ def test_sharded_ranks_agree_although_only_one_has_records_to_join(tmp_path, mon
     site = Site(tmp_path, monkeypatch)
     site.begin(SYSTEM)
     monkeypatch.setattr(prefix, "MODEL_TYPES", ())
-    site.run(separate := site.task(batchSize=3))
+    site.run(separate := site.task(steps=2, batchSize=3))
     setup = "own = Kind.objective_class\nscore = own._score\nown._score = lambda *given: "
     setup += "print(f'mask {given[2][\"attention_mask\"].ndim}') or score(*given)"
-    sharded = site.task(attempt=2, batchSize=3, fsdp=True)
+    sharded = site.task(attempt=2, steps=2, batchSize=3, fsdp=True)
     env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}
     script = write_script(site, setup=setup)
     ended = site.exchange.run(script, sharded, processes=2, arguments=site.words, env=env)
     assert ended.code == 0, ended.log
-    assert (ended.log.count("mask 4"), ended.log.count("mask 2")) == (2, 4)
+    assert (ended.log.count("mask 4"), ended.log.count("mask 2")) == (2, 2)
     assert distance(site.update(sharded), site.update(separate)) < 1e-3

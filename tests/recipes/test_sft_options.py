@@ -144,7 +144,7 @@ def test_two_sharded_processes_train_as_one_does(site: Site, lora: bool) -> None
     a_model(tie_word_embeddings=True).save_pretrained(site.base)
     site.begin(*["--lora"] * lora)
     # The ranks have 3 and 2 micro-batches in the first step.
-    options = {"batchSize": 5, "gradientCheckpointing": lora, "packing": lora}
+    options = {"steps": 2, "batchSize": 5, "gradientCheckpointing": lora, "packing": lora}
     one, two = site.task(**options), site.task(1, 2, fsdp=True, **options)
     site.run(one)
     setup = "from fedtrain.recipes.training import tasks\nloop = tasks.OrdinaryLoop\n"

@@ -84,7 +84,8 @@ def test_a_row_that_is_cut_for_memory_ends_with_a_learned_token(labels, expected
 def test_a_cpu_saves_memory_only_on_the_long_record_and_learns_all_of_it(site):
     write_answers(site.data, [1200, 30, 20, 10])
     site.begin("--lora", "--micro-batch-size=4")
-    chosen, default = site.task(1, 1, maxLength=2048), site.task(1, 2, maxLength=WHOLE_LENGTH)
+    chosen = site.task(1, 1, steps=1, batchSize=4, maxLength=2048)
+    default = site.task(1, 2, steps=1, batchSize=4, maxLength=WHOLE_LENGTH)
     site.run(chosen)
     passes, pieced, score = watch_passes(site.patch), [], Pieces.score
 
