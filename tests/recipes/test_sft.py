@@ -50,7 +50,7 @@ def test_the_first_loss_and_the_steps_are_those_of_trl(site: Site, tmp_path: Pat
 
     site.begin()
     first = site.task(steps=1, batchSize=RECORDS)
-    several = site.task(1, 2, epochs=5, batchSize=RECORDS, rounds=1, warmup=0.3, schedule="Cosine")
+    several = site.task(1, 2, steps=5, batchSize=RECORDS, rounds=1, warmup=0.3, schedule="Cosine")
     site.run(first, several, words=("--micro-batch-size=3",))
     args = trl.SFTConfig(
         str(tmp_path / "trl"),
@@ -181,8 +181,8 @@ def test_the_baselines_progress_belongs_to_its_records(site: Site, is_erased: bo
 @pytest.mark.processes
 def test_two_processes_take_the_same_steps_as_one(site: Site) -> None:
     site.begin("--lora")
-    # The second step has a single record, so that one rank has none.
-    one, two = (site.task(1, attempt, epochs=1, batchSize=6) for attempt in (1, 2))
+    # Two of the steps have a single record, so that one rank has none.
+    one, two = (site.task(1, attempt, epochs=2) for attempt in (1, 2))
     site.run(one)
     script = write_script(site)
     env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}
@@ -192,7 +192,7 @@ def test_two_processes_take_the_same_steps_as_one(site: Site) -> None:
     assert distance(site.update(two), site.update(one)) < 1e-4
     alone, shared = site.exchange.receipt(one), site.exchange.receipt(two)
     tokens = sum(len(record["input_ids"]) for record in site.records())
-    assert (alone.steps, alone.samples) == (shared.steps, shared.samples) == (2, tokens)
+    assert (alone.steps, alone.samples) == (shared.steps, shared.samples) == (8, 2 * tokens)
     assert shared.metrics["loss"] == pytest.approx(alone.metrics["loss"], rel=1e-5)
 
 

@@ -198,8 +198,8 @@ def test_two_ranks_take_the_same_steps_as_one(site, tmp_path):
         write_notes(site.data / f"{name}.jsonl", make_notes(7))
 
     def train(attempt):
-        # In the last step, one rank has no record.
-        site.run(task := site.task(1, attempt, batchSize=3))
+        # In two of the steps, one rank has no record.
+        site.run(task := site.task(1, attempt, epochs=2))
         if torch.distributed.is_initialized():
             torch.distributed.barrier()
         return torch.from_numpy(site.update(task))

@@ -279,8 +279,8 @@ def test_features_are_computed_again_for_another_base_model(site):
 @for_release  # test_sft.py shows the same for the trainer that all recipes share
 def test_two_ranks_take_the_same_steps_as_one(site, tmp_path, words, parameters):
     site.begin(*words)
-    # The second step has a single record, so that one rank has none.
-    one, two = (site.task(1, attempt, epochs=1, batchSize=6, **parameters) for attempt in (1, 2))
+    # Two of the steps have a single record, so that one rank has none.
+    one, two = (site.task(1, attempt, epochs=2, **parameters) for attempt in (1, 2))
 
     def train():
         site.run(two)
