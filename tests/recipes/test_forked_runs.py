@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from fedoperator.runtime import processes
 from tests.support.forking.programs import REAL
 from tests.support.local.federation import PATHS, Federation
 from tests.support.recipes.sft import a_model, a_tokenizer
@@ -62,12 +63,21 @@ def list_forks(federation: Federation) -> list[int]:
     return found
 
 
+def has_forked_round(federation: Federation) -> bool:
+    tasks = federation.out.glob("children/*-train-*")
+    marked = {pid for task in tasks for pid in processes.find_marked(str(task))}
+    return not marked.isdisjoint(list_forks(federation))
+
+
 @pytest.mark.parametrize("pods", ["PerRound", pytest.param("Resident", marks=for_release)])
 def test_a_forked_run_that_is_killed_ends_with_the_digest_of_a_fresh_one(tmp_path, pods):
     with contextlib.closing(Federation(tmp_path)) as federation:
         options = write_training(federation, pods)
         run = federation.start(*options, **REAL)
-        federation.wait_for(lambda: federation.round >= 1 and len(list_forks(federation)) > 1, 200)
+        federation.wait_for(lambda: has_forked_round(federation), 200)
+        started = Path(f"/proc/{run.pid}/task").glob("*/children")
+        children = {int(pid) for file in started for pid in file.read_text().split()}
+        assert len(children.intersection(list_forks(federation))) == 1  # the initial model's server
         run.kill()
         assert run.wait() == -signal.SIGKILL
         federation.wait_for(lambda: not federation.processes, 120)

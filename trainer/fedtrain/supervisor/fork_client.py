@@ -26,6 +26,7 @@ from fedtrain.contract import (
 _SERVER = "fedtrain.recipes.fork_server"
 _IMPORT_FLAGS = ("--lora", RECIPE_OPTIONS["images"].name)
 """The arguments that change what a recipe imports."""
+_OTHER_TASK_VARIABLES = (DATA_ENV, "TORCHELASTIC_RUN_ID", "TORCH_ELASTIC_SHUTDOWN_TIMEOUT")
 _POLL_SECONDS = 0.1
 
 
@@ -49,7 +50,7 @@ def is_task_variable(name: str) -> bool:
     All others are given to the server, because libraries read hundreds while they are imported. So
     tasks share a server only if they agree in those, which includes their GPUs and tokens.
     """
-    return name.startswith(RESERVED_ENV_PREFIXES) or name in (DATA_ENV, "TORCHELASTIC_RUN_ID")
+    return name.startswith(RESERVED_ENV_PREFIXES) or name in _OTHER_TASK_VARIABLES
 
 
 def request_fork(
