@@ -3,6 +3,8 @@ them.
 """
 
 import gc
+import subprocess
+import sys
 
 import pytest
 import torch
@@ -108,3 +110,25 @@ def test_a_private_task_finds_the_buffers_where_the_script_has_moved_the_model()
     model.shift += 1
     beginning.forget_records(None)
     assert (model.shift.dtype, model.shift.tolist()) == (torch.float64, [0, 0])
+
+
+FROZEN_IMPORTS = """
+import gc
+from fedtrain.common.short_process import import_quickly
+
+class Thing: ...
+
+with import_quickly():
+    from fedtrain.participant.reset import _find_instances
+    of_library = Thing()
+own = Thing()
+assert _find_instances(Thing) == [own]
+others = [[] for _ in range(1000)]
+gc.freeze()
+assert own in _find_instances(Thing)
+"""
+
+
+@pytest.mark.release
+def test_the_search_skips_frozen_imports_but_not_what_is_frozen_later():
+    subprocess.run([sys.executable, "-c", FROZEN_IMPORTS], check=True, timeout=300)

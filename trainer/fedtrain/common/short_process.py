@@ -15,6 +15,7 @@ UNUSED = ("scipy",)
 UNUSED_FOR_TEXT = (*UNUSED, "torchvision")
 
 _is_wrapped = False
+_frozen_imports = 0
 
 
 @contextlib.contextmanager
@@ -32,15 +33,22 @@ def hide_packages(*names: str) -> Iterator[None]:
 @contextlib.contextmanager
 def import_quickly(hide: Sequence[str] = UNUSED_FOR_TEXT) -> Iterator[None]:
     """Import libraries without searching their objects for garbage, then or later."""
+    global _frozen_imports
     gc.disable()
     try:
         with hide_packages(*hide):
             yield
     finally:
         gc.freeze()
+        _frozen_imports = gc.get_freeze_count()
         gc.enable()
         # Python never frees frozen objects, which extensions such as Triton report as leaks.
         atexit.register(gc.unfreeze)
+
+
+def has_other_frozen_objects() -> bool:
+    """Whether more objects are frozen than `import_quickly` has frozen, which are libraries'."""
+    return gc.get_freeze_count() > _frozen_imports
 
 
 @contextlib.contextmanager

@@ -18,6 +18,7 @@ from torch.optim.lr_scheduler import LRScheduler
 
 from fedtrain import compat
 from fedtrain.checkpoint.optimizer_tensors import get_hyperparameters, set_hyperparameters
+from fedtrain.common.short_process import has_other_frozen_objects
 from fedtrain.log import log
 from fedtrain.privacy.dpsgd.model_snapshot import ModelSnapshot
 
@@ -115,8 +116,9 @@ def _find_instances(*kinds: type) -> list[Any]:
     """Find all objects of types `kinds` in this process, so that the script need not pass them."""
     objects = gc.get_objects()
     # `gc.freeze()` hides all older objects. Its count does not tell whether anybody called it,
-    # because Python 3.12 starts with some frozen objects.
-    if gc.get_freeze_count() and not any(one is sys.modules for one in objects):
+    # because Python 3.12 starts with some frozen objects. A recipe's frozen imports are skipped,
+    # since a fork would have to copy all their memory to look at them.
+    if has_other_frozen_objects() and not any(one is sys.modules for one in objects):
         objects.clear()
         gc.collect()  # or the newer garbage would be frozen too, and never freed
         gc.unfreeze()
