@@ -101,6 +101,15 @@ def format_table(results: Mapping[str, Result]) -> str:
     return "\n".join(rows)
 
 
+def compare_with_peers(results: Mapping[str, Result]) -> list[str]:
+    """A sentence about fedtrain's default settings, if they and both peers were measured."""
+    if not results.keys() >= {systems.DEFAULT, *systems.PEERS}:
+        return []
+    peer = min(systems.PEERS, key=lambda name: results[name].cost.total)
+    share = results[systems.DEFAULT].cost.total / results[peer].cost.total
+    return [f"With its default pods, fedtrain took {share:.2f} of the time of {peer}."]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -110,6 +119,7 @@ def main() -> None:
     add("--work", type=Path, required=True, metavar="FOLDER", help="keeps the data and the runs")
     add("--rounds", type=int, default=4)
     add("--steps", type=int, default=2, help="in each round")
+    add("--float32", action="store_true", help="compute in float32 although the CPU has bfloat16")
     add("--system", action="append", choices=systems.SYSTEMS, help="measure only these")
     options = parser.parse_args()
     if not (options.data / FILE).exists():
@@ -117,11 +127,13 @@ def main() -> None:
     # Exit normally at SIGTERM, so that the systems' processes are stopped.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     base = options.work.resolve() / "base"
+    bf16 = has_fast_bf16() and not options.float32
+    dtype = "bfloat16" if bf16 else "float32"
     # No plan reuses another's results.
-    work = base.with_name(f"dialogues-{options.rounds}x{options.steps}")
+    work = base.with_name(f"dialogues-{options.rounds}x{options.steps}-{dtype}")
     os.environ["CUDA_VISIBLE_DEVICES"] = ""
     lengths = {"rounds": options.rounds, "steps": options.steps}
-    plan = Plan(base=str(base), data=str(work / "data"), bf16=has_fast_bf16(), **lengths)
+    plan = Plan(base=str(base), data=str(work / "data"), bf16=bf16, **lengths)
     programs.require("ip")
     download_model(base)
     records = read_records(options.data, transformers.AutoTokenizer.from_pretrained(base))
@@ -137,9 +149,10 @@ def main() -> None:
     versions = page.versions(PACKAGES)
     versions += f", Flower {environments.version('flwr')}, FLARE {environments.version('nvflare')}"
     initial = f"Before training, the loss is {measure_loss(plan, None):.3f}."
-    initial += f" All systems computed in {'bfloat16' if plan.bf16 else 'float32'}."
+    initial += f" All systems computed in {dtype}."
     heading = [f"# LoRA fine-tuning, {plan.rounds} rounds of {plan.steps} steps, {today}", began]
-    page.write(f"{today}-speed.md", [*heading, versions, format_table(results), initial])
+    paragraphs = [*heading, versions, format_table(results), *compare_with_peers(results), initial]
+    page.write(f"{today}-speed-{dtype}.md", paragraphs)
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 
 import csv
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -83,6 +84,27 @@ def test_the_timer_still_finds_the_recipes_step() -> None:
     )
     command = [sys.executable, "-c", code, "fedtrain.recipes.sft"]
     assert "take_timed_step" in subprocess.check_output(command, text=True, timeout=300)
+
+
+def test_a_plan_in_float32_keeps_the_recipe_from_bfloat16() -> None:
+    code = (
+        f"import runpy; runpy.run_path({str(systems.SCRIPTS / 'timing/sitecustomize.py')!r}); "
+        "from fedtrain.recipes import script; print(script.has_fast_bf16())"
+    )
+    command = [sys.executable, "-c", code, "fedtrain.recipes.sft"]
+    environment = os.environ | {"BENCH_DTYPE": "float32", "CUDA_VISIBLE_DEVICES": ""}
+    assert subprocess.check_output(command, env=environment, text=True, timeout=300) == "False\n"
+
+
+def test_the_default_pods_are_compared_with_the_faster_peer() -> None:
+    totals = {"fedtrain-Resident": 10, "fedtrain-PerRound": 20, "FLARE": 100, "Flower": 80}
+    results = {
+        name: speed.Result(cost=systems.Cost(total=total, in_steps=1, tokens=1, memory=1), loss=1)
+        for name, total in totals.items()
+    }
+    assert "0.25 of the time of Flower" in speed.compare_with_peers(results)[0]
+    del results["Flower"]
+    assert speed.compare_with_peers(results) == []
 
 
 def test_the_table_splits_the_time() -> None:

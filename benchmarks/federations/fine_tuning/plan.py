@@ -21,7 +21,7 @@ Record = dict[str, list[dict[str, str]]]
 class Plan:
     """base, data: folders. Each participant has as many records as it trains on in all rounds.
 
-    bf16: whether the base model and the computation are in bfloat16, which the recipe decides.
+    bf16: whether the base model and the computation are in bfloat16.
     """
 
     base: str

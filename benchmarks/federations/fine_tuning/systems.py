@@ -62,6 +62,7 @@ def run_fedtrain(plan: Plan, folder: Path, *, pods: str) -> float:
     environment = _build_environment(folder, ours=True)
     paths = [str(folder / "timing"), *environment.get("PYTHONPATH", "").split(os.pathsep)]
     environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
+    environment["BENCH_DTYPE"] = "bfloat16" if plan.bf16 else "float32"
     options = ["--out=out", f"--jobs={plan.participants}", f"--claim=base={plan.base}"]
     options += [f"--claim=p{part}={plan.data}/{part}" for part in range(plan.participants)]
     fedtrain = [sys.executable, "-m", "fedoperator.cli"]
@@ -103,6 +104,8 @@ SYSTEMS: Mapping[str, Callable[[Plan, Path], float]] = {
     "fedtrain-PerRound": partial(run_fedtrain, pods="PerRound"),
 }
 """Each function returns the seconds from the system's command to the final adapter."""
+DEFAULT = "fedtrain-PerRound"
+PEERS = ("FLARE", "Flower")
 
 
 def measure(system: str, plan: Plan, folder: Path) -> Cost:

@@ -1,7 +1,8 @@
 """Times the steps of fedtrain's recipe, as `with_trl.py` does for the other systems.
 
-Python imports this file at every start, and only the recipe's process does more than look at its
-command line. The recipe is not imported early, since that would change how it starts.
+Python imports this file at every start, and only the recipe's process, or its fork server, does
+more than look at its command line. The recipe is not imported early, since that would change how it
+starts. For a plan in float32, the CPU is made to look like one without bfloat16.
 """
 
 import os
@@ -15,6 +16,8 @@ class TimingLoader(SourceFileLoader):
 
     def exec_module(self, module):
         super().exec_module(module)
+        if os.environ.get("BENCH_DTYPE") == "float32":
+            sys.modules["torch"].cpu._is_avx512_bf16_supported = lambda: False
         loop = module.OrdinaryLoop
         take_step = loop._take_step
 
