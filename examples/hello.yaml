@@ -7,7 +7,7 @@ spec:
   rounds: 10
   pods: Resident                      # keep the pods running between rounds
   participants: [{name: north}, {name: south}, {name: west}]
-  quorum: {minimum: 3, deadline: 10m}
+  quorum: {deadline: 10m}
   evaluation: {by: north}
   exchange: {size: 1Gi, accessModes: [ReadWriteOnce]}
   trainer:

@@ -16,7 +16,7 @@ spec:
   # Three of five hospitals take part in each round; with this seed, each takes part in six rounds.
   selection: {fraction: 0.6, minimum: 2, seed: 248}
   quorum: {minimum: 2, deadline: 10m}
-  evaluation: {by: hospital-a, every: 1}
+  evaluation: {by: hospital-a}
   parameters: {lr: 0.05, localEpochs: 5, batch: 64}
   trainer:
     image: fedtrain-digits

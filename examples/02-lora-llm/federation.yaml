@@ -15,14 +15,13 @@ spec:
       testFiles: ["test.*"]
       columns: {prompt: diagnosis, completion: specialty}
     systemPrompt: Answer cardiology, dermatology, gastroenterology, neurology, pulmonology or urology.
-    steps: 3                                # in each round
-    batchSize: 8
+    steps: 3                                # in each round, with eight records each
     learningRate: 0.002
     schedule: Linear                        # the rate falls to zero over all rounds
     loraLayers: 15                          # adapt only the upper half of the model, to save time
     maxNewTokens: 12                        # let the evaluations write answers
   adapters: {aggregation: Product, rank: 8} # LoRA; leave out to train all weights
-  evaluation: {by: Participants, every: 2, baselines: [Initial]}
+  evaluation: {every: 2, baselines: [Initial]}
   keep: {metric: accuracy}                  # the main metric; for text, the default is chrF
   participants:
   - {name: north, data: {claimName: north}} # a PVC, or a directory on a laptop

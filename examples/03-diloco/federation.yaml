@@ -11,12 +11,12 @@ metadata:
   name: diloco
 spec:
   rounds: 6
-  strategy: {name: DiLoCo, learningRate: 0.7, momentum: 0.9}
+  strategy: {name: DiLoCo}
   weight: {by: Uniform}
   optimizerState: Keep                # AdamW continues from the worker's last accepted round
   pods: Resident                      # on a cluster, Keep needs this or scratch claims
   quorum: {minimum: 3}                # training continues if one worker fails
-  evaluation: {by: worker-0, every: 1}
+  evaluation: {by: worker-0}
   trainer:
     image: fedtrain-diloco
     # --steps, the max_steps of the schedule, is rounds times --every.

@@ -16,7 +16,7 @@ spec:
   aggregation: {shards: 2}
   quorum: {minimum: 5}
   quarantine: {after: 0}              # otherwise mallory would be left out after three rounds
-  evaluation: {by: ada, every: 1}
+  evaluation: {by: ada}
   parameters: {lr: 0.5, localEpochs: 5, batch: 32}
   trainer:
     image: fedtrain-digits

@@ -13,7 +13,7 @@ spec:
     data:
       files: ["train.*"]                    # CoNLL, doccano or Label Studio
       testFiles: ["test.*"]
-  evaluation: {by: Participants, every: 2}
+  evaluation: {every: 2}
   participants:
   - {name: north, data: {claimName: north}} # a PVC, or a directory on a laptop
   - {name: south, data: {claimName: south}}

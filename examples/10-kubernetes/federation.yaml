@@ -13,8 +13,7 @@ spec:
       testFiles: [test.csv]
       columns: {prompt: diagnosis, completion: specialty}
     systemPrompt: Answer cardiology, dermatology, gastroenterology, neurology, pulmonology or urology.
-    steps: 3                                # in each round
-    batchSize: 8
+    steps: 3                                # in each round, with eight records each
     learningRate: 0.002
     schedule: Linear
     loraLayers: 15                          # adapt only the upper half of the model, to save time
@@ -25,7 +24,7 @@ spec:
   - {name: south, data: {claimName: south}}
   - {name: west, data: {claimName: west}}
   quorum: {deadline: 1h}
-  evaluation: {by: Participants, every: 8}
+  evaluation: {every: 8}
   keep: {metric: accuracy}
   exchange: {size: 2Gi, accessModes: [ReadWriteOnce]}
   output: {claimName: models, merge: true}  # a whole model, in the folder `specialties`

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from fedoperator.api.training import TrainingSpec
 from tests.support.docs import ROOT
 
 EXAMPLE = ROOT / "examples" / "02-lora-llm"
@@ -25,6 +26,7 @@ def test_the_quick_start_learns_every_record_and_so_warns_of_none(tmp_path: Path
     with (tmp_path / "train.csv").open(encoding="utf-8", newline="") as table:
         records = collections.Counter(row["hospital"] for row in csv.DictReader(table))
 
-    spec = yaml.safe_load((EXAMPLE / "federation.yaml").read_text())["spec"]
-    drawn = spec["rounds"] * spec["recipe"]["steps"] * spec["recipe"]["batchSize"]
-    assert records == {participant["name"]: drawn for participant in spec["participants"]}
+    manifest = yaml.safe_load((EXAMPLE / "federation.yaml").read_text())
+    spec = TrainingSpec.model_validate(manifest["spec"])
+    drawn = spec.rounds * spec.recipe.steps * spec.recipe.batch_size
+    assert records == {participant.name: drawn for participant in spec.participants}
