@@ -856,8 +856,8 @@ spec:
                     type: number
                     description: Peak learning rate of AdamW. The default depends on the recipe and
                       on what it trains. For SFT with adapters, it is 0.004 for a tiny model and 0.0004
-                      from 8B on, or half of that with the schedule Constant. It is 0.0002 with privacy.budget,
-                      and 0.00002 without adapters.
+                      from the width of Llama 8B on, or half of that with the schedule Constant. It
+                      is 0.0002 with privacy.budget, and 0.00002 without adapters.
                     minimum: 0
                   schedule:
                     enum:
