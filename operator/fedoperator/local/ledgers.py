@@ -22,6 +22,7 @@ from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE, read_global_history
 from fedtrain.contract.spending import list_spending
+from fedtrain.contract.splitting import MANIFEST
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import gaps
 
@@ -151,10 +152,14 @@ def _find_earlier(training: Training) -> RunDir | None:
 
 
 def _list_other_runs(training: Training, machine: Machine) -> list[RunDir]:
-    """The runs next to --out, to the manifest, and to the earlier training."""
+    """The runs next to --out, to the manifest, and to the earlier training. Each continuation that
+    `fedtrain init --from` writes has a project of its own, in or beside the others."""
     places = {machine.folder.root.parent, machine.scripts}
     if (earlier := _find_earlier(training)) is not None:
         places.add(earlier.root.parent)
+        projects = [place for place in places if (place / MANIFEST).exists()]
+        for home in {*projects, *(project.parent for project in projects)}:
+            places.update(file.parent for file in home.glob(f"*/{MANIFEST}"))
     found = {path.parent.resolve() for place in places for path in place.glob("*/status.yaml")}
     return [RunDir(root) for root in sorted(found - {machine.folder.root})]
 

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from fedtrain.contract.splitting import SplitRequest
+from fedtrain.contract.splitting import EarlierSplit, SplitRequest
 from fedtrain.errors import DataError
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.formats import get_format
@@ -22,9 +22,10 @@ def match_columns(request: SplitRequest, options: LayoutOptions) -> LayoutOption
     """
     columns = dict(options.columns)
     own_names: dict[Path, dict[str, str]] = {}
-    for role, names in request.column_choices.items():
-        chosen = _choose_names(request, options, role, names)
-        columns[role] = chosen[request.files[0]]
+    inherited = request.earlier.column_choices if request.earlier else {}
+    for role in inherited | request.column_choices:
+        chosen = _choose_names(request, options, role, request.column_choices.get(role, []))
+        columns[role] = inherited[role][0] if role in inherited else chosen[request.files[0]]
         for file, name in chosen.items():
             own_names.setdefault(Path(file), {})[columns[role]] = name
     return replace(options, columns=columns, own_names=own_names)
@@ -41,10 +42,12 @@ def _choose_names(
     are_found = True
     for file in (*request.files, *request.test_files):
         present = [name for name in distinct if _has_column(Path(file), options, name)]
+        if not present and request.earlier is not None:
+            present = _find_earlier_names(Path(file), options, request.earlier, role)
         expected = in_order.get(file) or chosen.get(request.test_owners.get(file, ""))
         if not present:
             are_found = False
-            chosen[file] = expected or names[0]
+            chosen[file] = expected or (names[0] if names else options.columns[role])
         elif expected in present:
             chosen[file] = expected
         elif len(present) == 1:
@@ -60,6 +63,16 @@ def _choose_names(
             "for each file, in their order"
         )
     return chosen
+
+
+def _find_earlier_names(
+    path: Path, options: LayoutOptions, earlier: EarlierSplit, role: str
+) -> list[str]:
+    """The file's columns that a member had in the earlier project, or else the usual one."""
+    for names in (earlier.column_choices.get(role, ()), [role]):
+        if present := [name for name in names if _has_column(path, options, name)]:
+            return present
+    return []
 
 
 def _is_each(request: SplitRequest, names: Sequence[str]) -> bool:

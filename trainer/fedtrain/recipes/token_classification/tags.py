@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
+from fedtrain.contract import name_tags
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import remedies
 from fedtrain.recipes.data.labels import Labels, UnknownLabel
@@ -38,11 +39,8 @@ def name_classes(labels: Sequence[str]) -> dict[str, WordClass]:
     if OUTSIDE in names or any(name[:2] == "B-" and f"I-{name[2:]}" in names for name in names):
         message = "recipe.labels: list the kinds of entities without O, B- and I-, e.g. [PER]"
         raise ContractError("BadRecipe", message)
-    return {OUTSIDE: WordClass(None)} | {
-        f"{prefix}-{label}": WordClass(kind, prefix == "B")
-        for kind, label in enumerate(labels)
-        for prefix in "BI"
-    }
+    inside = (WordClass(kind, begins) for kind in range(len(labels)) for begins in (True, False))
+    return dict(zip(name_tags(labels), [WordClass(None), *inside], strict=True))
 
 
 class Kinds:

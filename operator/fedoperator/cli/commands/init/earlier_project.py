@@ -1,0 +1,203 @@
+"""Reads the project that --from names, and takes over its flags.
+
+`FLAGS_FILE` has those that a manifest lacks, because they describe the members' own files.
+"""
+
+import argparse
+import copy
+import json
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from fedoperator.api.training import TrainingSpec
+from fedoperator.client import cluster_fields, manifest
+from fedoperator.common.errors import UnreadableError, UsageError
+from fedoperator.local import project_folders
+from fedoperator.runtime.run_directory import RunDir
+from fedtrain.contract import normalize_label
+from fedtrain.contract.splitting import (
+    DATA_FOLDER,
+    FLAGS_FILE,
+    LEARNED_FILE,
+    MANIFEST,
+    TRAIN_FILE,
+    EarlierSplit,
+    SplitResult,
+)
+
+_LAYOUT_FLAGS = ("header", "separator", "each", "plain_text")
+_SPLITTING_FLAGS = ("split_by", "participants")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EarlierProject:
+    """`run` is the --out folder of its training, or None if that is not in the project."""
+
+    folder: Path
+    document: Mapping[str, Any]
+    spec: TrainingSpec
+    run: Path | None
+    flags: Mapping[str, Any]
+
+    @property
+    def name(self) -> str:
+        return str(self.document["metadata"]["name"])
+
+    @property
+    def recipe(self) -> Mapping[str, Any]:
+        """As the manifest has it."""
+        return dict(self.document["spec"]["recipe"])
+
+    @property
+    def written_columns(self) -> dict[str, str]:
+        columns = self.recipe["data"].get("columns", {})
+        return {role: name for role, name in columns.items() if role != "context"}
+
+
+def read(given: Path) -> EarlierProject:
+    """`given` is a project, or an --out folder in it. Raises UsageError."""
+    path = given.resolve()
+    is_run = not (path / MANIFEST).exists() and (path / "status.yaml").exists()
+    folder = path.parent if is_run else path
+    if not (folder / MANIFEST).exists():
+        raise UsageError(
+            f"--from: {given} has no {MANIFEST}; name the folder that init has written"
+        )
+    try:
+        resources = manifest.parse_resources(manifest.read_text(str(folder / MANIFEST)))
+    except UnreadableError as error:
+        raise UsageError(f"--from: {folder / MANIFEST} {error}") from None
+    document, *others = resources
+    if others:
+        raise UsageError(
+            f"--from: {folder / MANIFEST} has sites, which keep their own data; continue it with "
+            "`fedtrain site invite --from`"
+        )
+    if problem := next(iter(manifest.find_problems(document)), None):
+        raise UsageError(f"--from: {folder / MANIFEST} is invalid: {problem}")
+    spec = TrainingSpec.model_validate(cluster_fields.fill_in(document)["spec"])
+    reads_own_files = spec.recipe is not None and spec.recipe.data.files == [TRAIN_FILE]
+    has_overrides = any(one.recipe for one in spec.participants)
+    if has_overrides or not (project_folders.is_project(document) and reads_own_files):
+        raise UsageError(
+            f"--from: {folder / MANIFEST} does not read its data as init writes it; to continue "
+            "it, copy it and set spec.model.from"
+        )
+    run = path if is_run else _find_run(folder, document["metadata"]["name"])
+    flags = _read_flags(folder / DATA_FOLDER / FLAGS_FILE)
+    return EarlierProject(folder=folder, document=document, spec=spec, run=run, flags=flags)
+
+
+def _find_run(project: Path, name: str) -> Path | None:
+    runs = [RunDir(file.parent) for file in sorted(project.glob("*/status.yaml"))]
+    phases = {
+        run.root: training.without_output().status.phase
+        for run in runs
+        if (training := run.read_training()) is not None and training.name == name
+    }
+    finished = [path for path, phase in phases.items() if phase == "Succeeded"]
+    if len(finished) > 1:
+        raise UsageError(
+            f"--from: {name} has been trained in {', '.join(map(str, finished))}; choose one of "
+            f"them, as in --from {finished[0]}"
+        )
+    if phases and not finished:
+        path, phase = phases.popitem()
+        raise UsageError(f"--from: {path} has no final model, because it is {phase}; finish it")
+    return finished[0] if finished else None
+
+
+def _read_flags(file: Path) -> dict[str, Any]:
+    try:
+        return dict(json.loads(file.read_bytes()))
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError, TypeError) as error:
+        raise UsageError(f"--from: {file} cannot be read ({error}); remove it") from None
+
+
+def record_flags(
+    options: argparse.Namespace,
+    columns: Mapping[str, Sequence[str]],
+    earlier: EarlierSplit | None,
+    result: SplitResult,
+) -> str:
+    """The text of `FLAGS_FILE`. Of each role's names, that of the written files comes first."""
+    inherited = earlier.column_choices if earlier else {}
+    names = {}
+    for role in (*columns, *inherited):
+        written = [result.columns[role]] if role in result.columns else []
+        names[role] = list(
+            dict.fromkeys([*written, *inherited.get(role, ()), *columns.get(role, ())])
+        )
+    flags = {name: getattr(options, name) for name in (*_LAYOUT_FLAGS, *_SPLITTING_FLAGS)}
+    return json.dumps({"columns": names, **flags}, indent=1) + "\n"
+
+
+def inherit(given: argparse.Namespace, earlier: EarlierProject) -> argparse.Namespace:
+    """The flags, completed with those of the earlier project. Raises UsageError."""
+    options, recipe, spec = copy.copy(given), earlier.recipe, earlier.spec
+    is_split = any(getattr(given, name) for name in _SPLITTING_FLAGS)
+    for name in _LAYOUT_FLAGS if is_split else (*_LAYOUT_FLAGS, *_SPLITTING_FLAGS):
+        if not getattr(given, name) and name in earlier.flags:
+            setattr(options, name, earlier.flags[name])
+    options.system_prompt = given.system_prompt or recipe.get("systemPrompt")
+    if not given.person:
+        options.one_record_per_person |= recipe["data"].get("oneRecordPerPatient", False)
+    if given.model and os.path.isdir(given.model):
+        options.model = os.path.realpath(given.model)
+    fixed = {
+        "model": _find_base(earlier),
+        "context": recipe["data"].get("columns", {}).get("context", []),
+        "template": list(recipe["data"].get("templates", {}).items()),
+        "multi_label": recipe.get("multiLabel", False),
+        "epsilon": spec.budget.epsilon if spec.budget and spec.is_rehearsal else None,
+    }
+    for name, value in fixed.items():
+        if getattr(options, name) and getattr(options, name) != value:
+            raise UsageError(
+                f"--{name.replace('_', '-')} must stay as in {earlier.folder / MANIFEST}; remove "
+                "it, or remove --from to train a new model"
+            )
+        setattr(options, name, value)
+    return options
+
+
+def _find_base(earlier: EarlierProject) -> str:
+    """The base model's name on the Hub, or its folder."""
+    base = earlier.spec.model.base
+    assert base is not None, "a recipe needs one"
+    if base.hub:
+        return base.hub
+    link = earlier.folder / DATA_FOLDER / str(base.claim_name)
+    if not link.is_dir():
+        raise UsageError(f"--from: the base model is no longer in {link}; restore it")
+    return os.path.realpath(link)
+
+
+def describe_split(
+    earlier: EarlierProject, options: argparse.Namespace, labels: Sequence[str]
+) -> EarlierSplit:
+    """What the SDK must know of the project. Raises UsageError if `labels` lack an earlier one."""
+    recipe, data = earlier.recipe, earlier.folder / DATA_FOLDER
+    old, listed = recipe.get("labels", []), set(map(normalize_label, labels))
+    if labels and (lost := [label for label in old if normalize_label(label) not in listed]):
+        raise UsageError(f"--labels lacks {lost[0]!r}, which the earlier model has; add it")
+    choices = {role: [name] for role, name in earlier.written_columns.items()}
+    choices = dict(earlier.flags.get("columns", choices))
+    if options.one_record_per_person:
+        choices.pop("patient", None)
+    return EarlierSplit(
+        data=str(data),
+        folders={one.name: one.data.claim_name for one in earlier.spec.participants if one.data},
+        recipe=recipe["name"],
+        labels=old,
+        label_map=recipe["data"].get("labelMap", {}),
+        columns=earlier.written_columns,
+        column_choices=choices,
+        has_budget=earlier.spec.budget is not None,
+        has_predecessors=(data / LEARNED_FILE).exists(),
+    )

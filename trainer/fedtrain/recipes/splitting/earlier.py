@@ -1,0 +1,82 @@
+"""Knows what earlier projects have trained and tested on, for `fedtrain init --from`.
+
+The last project's data is read as it is. That of its own predecessors may be gone, so each project
+keeps the hashes of what they have trained on, with the participant, in `LEARNED_FILE`.
+"""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from fedtrain.contract.splitting import LEARNED_FILE
+from fedtrain.recipes.splitting.discovery import SplitError
+from fedtrain.recipes.splitting.sides import hash_name
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """The names by which a record is recognized: its text or images, and any person.
+
+    It has no label, which may have been corrected.
+    """
+
+    contents: Sequence[str]
+    person: str | None
+
+    @property
+    def keys(self) -> list[bytes]:
+        """The person comes first."""
+        return [hash_name(name) for name in (self.person, *self.contents) if name is not None]
+
+    @property
+    def whole(self) -> bytes:
+        return hash_name(repr((self.person, *self.contents)))
+
+
+class EarlierRecords:
+    """It is empty for a first project."""
+
+    def __init__(self) -> None:
+        self._trained: dict[bytes, list[str]] = defaultdict(list)
+        self._tested: dict[bytes, str] = {}
+
+    def add(self, record: Identity, participant: str, *, is_test: bool) -> None:
+        if is_test:
+            self._tested.update(dict.fromkeys((record.whole, *record.keys), participant))
+        else:
+            for key in record.keys:
+                self._add_trained(key, participant)
+
+    def _add_trained(self, key: bytes, participant: str) -> None:
+        if participant not in self._trained[key]:
+            self._trained[key].append(participant)
+
+    def list_trainers(self, record: Identity) -> Sequence[str]:
+        """The participants that have trained on the record's person, or else on its content.
+
+        The content counts even with a new person, since an export may give people new ids. But a
+        person's test record stays one, although somebody else may have written the same.
+        """
+        keys = record.keys
+        if record.person is not None and record.whole in self._tested:
+            keys = keys[:1]
+        return next((self._trained[key] for key in keys if key in self._trained), ())
+
+    def list_testers(self, record: Identity) -> Sequence[str]:
+        return [self._tested[key] for key in record.keys if key in self._tested]
+
+    def read_learned(self, data: Path) -> None:
+        """Add what the predecessors of the project with this data have trained on."""
+        try:
+            for line in (data / LEARNED_FILE).read_text("ascii").splitlines():
+                key, participant = line.split()
+                self._add_trained(bytes.fromhex(key), participant)
+        except ValueError:
+            raise SplitError(f"--from: {data / LEARNED_FILE} is damaged; restore it") from None
+
+    def write_learned(self, data: Path) -> None:
+        (data / LEARNED_FILE).parent.mkdir(exist_ok=True)
+        with (data / LEARNED_FILE).open("x", encoding="ascii") as file:
+            for key, participants in self._trained.items():
+                file.writelines(f"{key.hex()} {name}\n" for name in participants)
