@@ -79,7 +79,8 @@ class Hospital:
         """Give train.py a task, as the operator does; return the folder that it publishes."""
         given = ParticipantTask(training="private", uid="attack", participant="hospital", **task)
         os.environ[contract.TASK_ENV] = contract.encode_task(given)
-        with contextlib.redirect_stderr(io.StringIO()):  # the log
+        log = io.StringIO()
+        with contextlib.redirect_stdout(log), contextlib.redirect_stderr(log):
             runpy.run_path(str(HERE / "train.py"))
         return self.folder / given.output
 
