@@ -35,10 +35,12 @@ class Need:
 
 def estimate_need(model: ModelShape, setup: gpu_memory.Setup) -> Need:
     """Raises the errors of `estimate_peak`."""
+    has_narrow_base = setup.rank is not None and not setup.quantized
+    has_narrow_encoder = setup.frozen and not setup.private
     return Need(
         tensors=gpu_memory.estimate_peak(model, setup),
         overhead=gpu_fit.estimate_overhead(setup),
-        doubles=setup.rank is not None and not setup.quantized,
+        doubles=has_narrow_base or has_narrow_encoder,
     )
 
 
