@@ -171,6 +171,17 @@ def test_frozen_weights_in_bfloat16_can_be_sharded_too(site: Site) -> None:
     assert distance(site.update(two), site.update(one)) < 0.2  # Adam magnifies rounding
 
 
+@for_release
+@pytest.mark.processes
+def test_ranks_train_together_if_only_one_has_a_cpu_with_bfloat16(site: Site) -> None:
+    site.begin()
+    one, two = site.task(steps=2), site.task(1, 2, steps=2)
+    site.run(one)
+    run_ranks(site, two, setup="import os\nscript.has_fast_bf16 = lambda: os.getenv('RANK') == '0'")
+    alone, shared = site.exchange.receipt(one), site.exchange.receipt(two)
+    assert shared.metrics["loss"] == pytest.approx(alone.metrics["loss"], rel=1e-2)
+
+
 @pytest.mark.filterwarnings("ignore")  # bitsandbytes warns about its CPU kernels
 @pytest.mark.parametrize("bf16", [False, pytest.param(True, marks=for_release)])
 def test_4_bit_weights_train_alike_before_and_after_an_evaluation(site: Site, bf16: bool) -> None:
