@@ -223,6 +223,18 @@ def test_cached_features_of_another_precision_are_not_used(site):
     assert sizes.count(len(site.rows)) == 2
 
 
+@pytest.mark.parametrize(("given", "dtype"), [(None, "bfloat16"), (BUDGET, "float32")])
+def test_the_log_names_the_precision_of_the_features(site, capfd, given, dtype):
+    site.patch.setattr(budget, "draw_noise", lambda _: 4.0)
+    site.patch.setattr(script, "has_fast_bf16", lambda: True)
+    site.begin("--freeze-base", "--one-record-per-patient")
+    site.write("train", make_rows(PATIENTS, LABELS, seed=3))
+    capfd.readouterr()
+    site.run(replace(site.task(steps=1, batchSize=BATCH), budget=given, unit="Samples"))
+    assert list(site.federation.scratch.rglob(f"*.{dtype}.features"))
+    assert f"computing in {dtype} " in "".join(capfd.readouterr())
+
+
 def test_a_head_can_be_sealed_and_training_leaves_its_center_alone(site):
     site.begin("--freeze-base")
     schema = Schema.from_json((site.exchange.root / "global/0/1/schema.json").read_text())

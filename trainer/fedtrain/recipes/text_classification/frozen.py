@@ -34,6 +34,7 @@ from fedtrain.recipes.text_classification.recipe import TextClassification
 from fedtrain.recipes.text_classification.scorer import LabelScorer
 from fedtrain.recipes.training import heads
 from fedtrain.recipes.training.batches import Batch, Record, Records
+from fedtrain.recipes.training.context import TaskContext
 from fedtrain.recipes.training.loading import count_vocabulary, load_pretrained, unsupported_error
 
 
@@ -82,6 +83,11 @@ class FrozenTextClassification(TextClassification):
     objective_class = FeatureObjective
     scorer_class = FeatureScorer
 
+    @staticmethod
+    def may_use_bf16(context: TaskContext) -> bool:
+        """Only in float32 can `extract_apart` keep a pass's records from affecting each other."""
+        return not context.is_private
+
     def load_model(self, folder: Path, *, rank: int | None, bf16: bool) -> tuple[Any, Any]:
         settings = self.settings
         if rank is not None or settings.fsdp or settings.gradient_checkpointing:
@@ -92,8 +98,7 @@ class FrozenTextClassification(TextClassification):
             check_head_is_kept(folder, settings.label_names, freezes_base=True)
         self._folder = folder
         self.classes, config = settings.label_names, heads.load_config(folder)
-        # Only in float32 can `extract_apart` keep the records of a pass from affecting each other.
-        bf16 = bf16 and not self.context.is_private
+        bf16 = bf16 and self.may_use_bf16(self.context)
         self._base, tokenizer, missing = load_pretrained(
             AutoModel, folder, settings, heads.KIND, bf16=bf16, frozen=True, config=config
         )
