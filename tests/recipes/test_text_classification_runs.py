@@ -99,7 +99,7 @@ def test_the_scores_are_those_of_the_export_on_all_test_files(tmp_path, recipe, 
     fedtrain("export", tmp_path / "out", tmp_path / "model", "--base", tmp_path / "base")
     write_table(tmp_path / "all.csv", tests)
     printed = fedtrain("predict", tmp_path / "out", tmp_path / "all.csv")
-    assert f": macro_f1 {reported['macro_f1']:.4g} " in printed
+    assert f" macro_f1 {reported['macro_f1']:.4g} " in printed
     assert f"micro_f1 {reported['micro_f1']:.4g}" in printed
     assert RECIPE_FILE in os.listdir(tmp_path / "model")
     multi_label = recipe.get("multiLabel", False)
