@@ -158,7 +158,7 @@ def test_predict_chooses_its_model_as_export_does(best, monkeypatch, capsys, fla
     assert main(["predict", str(best.out), "-", *flags]) == 0
     [(*_, folder, _)] = calls
     assert peak.read_round(Path(folder)) == number
-    assert f"round {number}: accuracy {peak.ACCURACY[number]}" in capsys.readouterr().err
+    assert f"using the model of round {number}\n" in capsys.readouterr().err
 
 
 def test_predict_refuses_flags_that_it_would_ignore(best, capsys):
