@@ -5,6 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from fedoperator.api.baseline_status import Baselines, ParticipantScores, ResultTotals
 from fedoperator.report.text import baselines_table
 from fedoperator.verdicts import gain
 from fedoperator.verdicts.gain import Verdict
@@ -94,6 +95,22 @@ def test_the_interval_is_that_of_bonett_and_price():
 def test_counts_that_do_not_fit_the_scores_are_ignored(change):
     row = replace(paired(90, both=60, wins=8, losses=0), **change)
     assert gain.judge(row) == gain.judge(unpair(row))
+
+
+def test_an_earlier_result_with_the_same_accuracy_does_not_get_the_last_models_pairs():
+    last = paired(90, both=60, wins=8, losses=0)
+    row = ParticipantScores(
+        name="north",
+        alone=last.alone,
+        together=last.together,
+        records=last.records,
+        result=last.together,
+        result_records=90,
+    )
+    baselines = Baselines(round=5, participants=[row], result=ResultTotals(round=3))
+    for number, expected in ((5, last), (3, unpair(last))):
+        measured = gain.list_measured(baselines.select_round(number))["north"]
+        assert gain.judge(measured) == gain.judge(expected)
 
 
 def test_the_initial_model_is_not_paired():

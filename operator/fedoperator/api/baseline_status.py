@@ -5,6 +5,7 @@ from typing import Annotated, Literal, Self
 from pydantic import Field
 
 from fedoperator.api.base import GlobalModel, MessageText, Metrics, ShortText, StatusModel
+from fedtrain.contract import select_scores
 
 Baseline = Literal["Initial", "Alone"]
 
@@ -43,12 +44,16 @@ class ParticipantScores(Scores):
     """The number of test records for `result`, where it is known."""
 
     def select_result(self) -> Self:
-        """This row with the result's scores as `together`."""
+        """This row with the result's scores as `together`. It has no paired answers, because those
+        are the last model's, even if that happens to have the same accuracy."""
         records = {name: n for name, n in (self.records or {}).items() if name != "together"}
         if self.result_records is not None:
             records["together"] = self.result_records
         missing = {name: why for name, why in self.missing.items() if name != "together"}
-        return self.replace(together=self.result or {}, records=records, missing=missing)
+        alone = select_scores(self.alone)
+        return self.replace(
+            alone=alone, together=self.result or {}, records=records, missing=missing
+        )
 
 
 class ResultTotals(StatusModel):
