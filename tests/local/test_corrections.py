@@ -102,6 +102,21 @@ def test_any_other_change_replaces_only_a_stuck_training_without_a_trained_model
     assert not start_over.is_needed(document | {"metadata": {"name": "other"}}, stopped())
 
 
+@pytest.mark.parametrize(
+    "change",
+    [{"templates": {"text": "{subject}: {body}"}}, {"columns": {"context": ["subject"]}}],
+)
+def test_a_correction_does_not_hold_out_records_that_were_trained_on(change):
+    document = a_manifest(recipe=RECIPE | {"data": DATA | change})
+    with pytest.raises(UsageError, match=r"^spec\.recipe"):
+        validate_training(document, stopped(number=3), is_stopped=True)
+    assert start_over.is_needed(document, stopped())
+    data = {"files": ["train.csv"], "testFiles": ["test.csv"]}
+    old = stopped(number=3, recipe=RECIPE | {"data": data})
+    document = a_manifest(recipe=RECIPE | {"data": data | change})
+    assert validate_training(document, old, is_stopped=True).uid == old.uid
+
+
 @pytest.mark.promise
 def test_a_training_with_a_budget_or_a_site_keeps_its_recipe():
     with pytest.raises(UsageError, match=r"^spec\.recipe"):
