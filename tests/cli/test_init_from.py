@@ -146,6 +146,19 @@ def test_the_sides_come_from_the_earlier_data_whoever_split_it(init, change, per
     assert tests & read_places("first", "test").keys()
 
 
+def test_other_punctuation_does_not_make_a_record_new_but_another_sign_does(init):
+    def write(pattern):
+        return write_table([one | {"Message": pattern.format(one["Message"])} for one in rows])
+
+    rows, respelled = tickets(range(150)), "It\u2019s \u201c{}\u201d , x = 1."
+    init(write("It's '{}', x = 1"), *BY_BRANCH, "--out=first")
+    init(write(respelled), "--from=first", "--out=second")
+    init(write("It's '{}', x = -1"), "--from=first", "--out=other")
+    learned = {text.split("'")[2] for text in read_places("first", "train")}
+    assert not read_places("second", "test").keys() & set(map(respelled.format, learned))
+    assert {text.split("'")[2] for text in read_places("other", "test")} & learned
+
+
 def test_a_third_project_knows_what_the_first_has_learned_even_without_its_folder(init):
     init(write_table(tickets(range(150))), *BY_BRANCH, "--out=first")
     split_by_position("first")

@@ -4,14 +4,26 @@ The last project's data is read as it is. That of its own predecessors may be go
 keeps the hashes of what they have trained on, with the participant, in `LEARNED_FILE`.
 """
 
+import re
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from fedtrain.contract.splitting import LEARNED_FILE
+from fedtrain.recipes.data.columns import fold_text
 from fedtrain.recipes.splitting.discovery import SplitError
 from fedtrain.recipes.splitting.sides import hash_name
+
+_PUNCTUATION = re.compile("[.,;:!?'\"`\u00ab\u00bb\u2018-\u201f\u3001\u3002]")
+"""What an export, an editor or a tokenizer may change. Signs, operators and emoji count."""
+
+
+def name_words(text: str) -> str:
+    """The name of a text, whatever its case, its spacing and its punctuation."""
+    folded = fold_text(text)
+    words = " ".join(_PUNCTUATION.sub(" ", folded).split())
+    return f"text {words or folded}"
 
 
 @dataclass(frozen=True, slots=True)
