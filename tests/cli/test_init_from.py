@@ -171,6 +171,30 @@ def test_a_third_project_knows_what_the_first_has_learned_even_without_its_folde
     assert read_manifest("third")["metadata"]["name"] == "tickets-3"
 
 
+def test_a_member_that_has_left_the_manifest_may_have_trained_the_model(init):
+    init(write_table(tickets(range(150))), *BY_BRANCH, "--out=first")
+    split_by_position("first")
+    finish("first")
+    edit_spec("first", participants=read_manifest("first")["spec"]["participants"][:2])
+    init("tickets.csv", "--from=first", "--split-by=branch", "--out=second")
+    assert not read_places("second", "test").keys() & read_places("first", "train").keys()
+
+
+def test_a_project_that_was_continued_without_init_is_traced_or_else_named(init):
+    init(write_table(tickets(range(150))), *BY_BRANCH, "--out=first")
+    split_by_position("first")
+    run = finish("first")
+    init(write_table(tickets(range(300))), *BY_BRANCH, "--name=later", "--out=second")
+    edit_spec("second", model=read_manifest("second")["spec"]["model"] | {"from": str(run.root)})
+    finish("second")
+    assert "goes back to" not in init("tickets.csv", "--from=second", "--out=third")
+    assert not read_places("third", "test").keys() & read_places("first", "train").keys()
+    shutil.rmtree("first/data/a")
+    assert "goes back to tickets" in init("tickets.csv", "--from=second", "--out=other")
+    shutil.rmtree("first")
+    assert "goes back to tickets" in init("tickets.csv", "--from=second", "--out=last")
+
+
 def test_a_new_record_follows_its_person_and_a_common_text_moves_nobody(init):
     rows = tickets(range(200)) + [tickets([4 * n], Message="Thanks")[0] for n in range(50)]
     init(write_table(rows), *COLUMNS, "--person=who", "--out=first")

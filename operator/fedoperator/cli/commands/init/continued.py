@@ -87,6 +87,11 @@ def describe(result: SplitResult, earlier: EarlierProject) -> Iterator[str]:
             "trained neither in the same namespace nor next to --out, set spec.model.from to the "
             "path of its --out folder."
         )
+    if earlier.untraced:
+        yield (
+            f"That model goes back to {earlier.untraced}, whose records cannot be compared with "
+            "these. If some of them are now test records, the scores will be too high."
+        )
     names = [share.name for share in result.shares]
     changes = {
         "New labels": [repr(one) for one in result.labels if one not in earlier.recipe["labels"]],

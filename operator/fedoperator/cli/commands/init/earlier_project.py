@@ -7,11 +7,13 @@ import argparse
 import copy
 import json
 import os
+import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from fedoperator.api.status import EarlierTraining
 from fedoperator.api.training import TrainingSpec
 from fedoperator.client import cluster_fields, manifest
 from fedoperator.common.errors import UnreadableError, UsageError
@@ -23,9 +25,11 @@ from fedtrain.contract.splitting import (
     FLAGS_FILE,
     LEARNED_FILE,
     MANIFEST,
+    TEST_FILE,
     TRAIN_FILE,
     EarlierSplit,
     SplitResult,
+    WrittenData,
 )
 
 _LAYOUT_FLAGS = ("header", "separator", "each", "plain_text")
@@ -34,13 +38,21 @@ _SPLITTING_FLAGS = ("split_by", "participants")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EarlierProject:
-    """`run` is the --out folder of its training, or None if that is not in the project."""
+    """A folder that init has written.
+
+    Attributes:
+        run: The --out folder of its training, or None if that is not in the project.
+        predecessors: The projects that it has continued with spec.model.from, but without --from.
+        untraced: The name of a training before those, whose records are unknown.
+    """
 
     folder: Path
     document: Mapping[str, Any]
     spec: TrainingSpec
     run: Path | None
     flags: Mapping[str, Any]
+    predecessors: Sequence["EarlierProject"] = ()
+    untraced: str | None = None
 
     @property
     def name(self) -> str:
@@ -56,9 +68,48 @@ class EarlierProject:
         columns = self.recipe["data"].get("columns", {})
         return {role: name for role, name in columns.items() if role != "context"}
 
+    @property
+    def context(self) -> list[str]:
+        return list(self.recipe["data"].get("columns", {}).get("context", []))
+
+    @property
+    def templates(self) -> dict[str, str]:
+        return dict(self.recipe["data"].get("templates", {}))
+
 
 def read(given: Path) -> EarlierProject:
     """`given` is a project, or an --out folder in it. Raises UsageError."""
+    project = last = _read_project(given)
+    while not (last.folder / DATA_FOLDER / LEARNED_FILE).exists():
+        training = RunDir(last.run).read_training() if last.run else None
+        if training is None:
+            return replace(project, untraced=last.spec.model.earlier)
+        if (pinned := training.status.earlier) is None:
+            break
+        if (before := _find_predecessor(pinned, project)) is None:
+            return replace(project, untraced=pinned.name)
+        project = replace(project, predecessors=[*project.predecessors, before])
+        last = before
+    return project
+
+
+def _find_predecessor(pinned: EarlierTraining, project: EarlierProject) -> EarlierProject | None:
+    """The project of a training, if that still has its files and reads them like `project`."""
+    if pinned.folder is None:
+        return None
+    try:
+        training = RunDir(Path(pinned.folder)).read_training()
+        found = _read_project(Path(pinned.folder))
+    except UsageError:
+        return None  # The summary warns of it.
+    written = _describe_data(found)
+    has_files = all(_has_records(Path(written.data, one)) for one in written.folders.values())
+    is_same = training is not None and training.uid == pinned.uid
+    is_alike = (found.context, found.templates) == (project.context, project.templates)
+    return found if has_files and is_same and is_alike else None
+
+
+def _read_project(given: Path) -> EarlierProject:
     path = given.resolve()
     is_run = not (path / MANIFEST).exists() and (path / "status.yaml").exists()
     folder = path.parent if is_run else path
@@ -151,8 +202,8 @@ def inherit(given: argparse.Namespace, earlier: EarlierProject) -> argparse.Name
         options.model = os.path.realpath(given.model)
     fixed = {
         "model": _find_base(earlier),
-        "context": recipe["data"].get("columns", {}).get("context", []),
-        "template": list(recipe["data"].get("templates", {}).items()),
+        "context": earlier.context,
+        "template": list(earlier.templates.items()),
         "multi_label": recipe.get("multiLabel", False),
         "epsilon": spec.budget.epsilon if spec.budget and spec.is_rehearsal else None,
     }
@@ -182,7 +233,7 @@ def describe_split(
     earlier: EarlierProject, options: argparse.Namespace, labels: Sequence[str]
 ) -> EarlierSplit:
     """What the SDK must know of the project. Raises UsageError if `labels` lack an earlier one."""
-    recipe, data = earlier.recipe, earlier.folder / DATA_FOLDER
+    recipe = earlier.recipe
     old, listed = recipe.get("labels", []), set(map(normalize_label, labels))
     if labels and (lost := [label for label in old if normalize_label(label) not in listed]):
         raise UsageError(f"--labels lacks {lost[0]!r}, which the earlier model has; add it")
@@ -191,13 +242,32 @@ def describe_split(
     if options.one_record_per_person:
         choices.pop("patient", None)
     return EarlierSplit(
-        data=str(data),
-        folders={one.name: one.data.claim_name for one in earlier.spec.participants if one.data},
+        written=[_describe_data(one) for one in (*earlier.predecessors, earlier)],
         recipe=recipe["name"],
         labels=old,
         label_map=recipe["data"].get("labelMap", {}),
-        columns=earlier.written_columns,
         column_choices=choices,
         has_budget=earlier.spec.budget is not None,
-        has_predecessors=(data / LEARNED_FILE).exists(),
     )
+
+
+def _describe_data(project: EarlierProject) -> WrittenData:
+    """A participant that the manifest no longer lists may still have trained the model. Unlike the
+    user's own folders, those that init writes have a .gitignore."""
+    data = project.folder / DATA_FOLDER
+    listed = {one.name: one.data.claim_name for one in project.spec.participants if one.data}
+    folders = {}
+    for path in sorted(file.parent for file in data.glob("*/.gitignore")):
+        is_written = re.fullmatch("[a-z0-9-]+", path.name) and _has_records(path)
+        if is_written and path.name not in listed.values():
+            folders[path.name] = path.name
+    return WrittenData(
+        data=str(data),
+        folders=folders | listed,
+        columns=project.written_columns,
+        has_learned_file=(data / LEARNED_FILE).exists(),
+    )
+
+
+def _has_records(folder: Path) -> bool:
+    return (folder / TRAIN_FILE).is_file() and (folder / TEST_FILE).is_file()
