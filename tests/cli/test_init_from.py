@@ -109,6 +109,29 @@ def test_settings_columns_and_labels_carry_over_to_a_new_member(init):
     assert prepare_run("2")[0].status.earlier.folder == str(run.root)
 
 
+def test_the_namespace_and_the_labels_of_the_training_carry_over(init):
+    init(write_table(tickets(range(90))), *COLUMNS, "--out=first")
+    document = read_manifest("first")
+    document["metadata"] |= {"namespace": "banks", "labels": {"example.org/team": "cards"}}
+    document["metadata"]["annotations"]["example.org/owner"] = "risk"
+    Path("first/federation.yaml").write_text(yaml.safe_dump(document))
+    init("tickets.csv", "--from=first", "--out=second")
+    assert read_manifest("second")["metadata"] == document["metadata"] | {"name": "tickets-2"}
+
+
+@pytest.mark.parametrize(
+    "branches", [("北京", "上海", "广州", "深圳"), ("a b", "a-b", "a_b", "a.b")]
+)
+def test_members_with_numbered_names_keep_them_in_another_order(init, branches):
+    rows = [row | {"branch": branches[n % 3]} for n, row in enumerate(tickets(range(150)))]
+    init(write_table(rows), *BY_BRANCH, "--out=first")
+    new = tickets(range(150, 200), branch=branches[3])
+    init(write_table(rows + new), "--from=first", "--out=second")
+    init(write_table(rows[::-1] + new), "--from=second", "--out=third")
+    assert read_places("first", "train").items() <= read_places("second", "train").items()
+    assert read_places("second", "train") == read_places("third", "train")
+
+
 def test_a_new_member_names_only_its_own_columns_and_unless_they_are_usual(init):
     def export(name, start, text, label):
         rows = tickets(range(start, start + 40))

@@ -185,7 +185,9 @@ def record_flags(
             dict.fromkeys([*written, *inherited.get(role, ()), *columns.get(role, ())])
         )
     flags = {name: getattr(options, name) for name in (*_LAYOUT_FLAGS, *_SPLITTING_FLAGS)}
-    return json.dumps({"columns": names, **flags}, indent=1) + "\n"
+    members = dict(earlier.names if earlier else {})
+    members |= {share.branch: share.name for share in result.shares if share.branch}
+    return json.dumps({"columns": names, "names": members, **flags}, indent=1) + "\n"
 
 
 def inherit(given: argparse.Namespace, earlier: EarlierProject) -> argparse.Namespace:
@@ -247,6 +249,7 @@ def describe_split(
         labels=old,
         label_map=recipe["data"].get("labelMap", {}),
         column_choices=choices,
+        names=earlier.flags.get("names", {}),
         has_budget=earlier.spec.budget is not None,
     )
 
