@@ -54,9 +54,8 @@ def _find_beside(out: RunDir, name: str) -> tuple[RunDir, Training]:
         if training is not None and folder != out:
             runs[folder] = training
     named = [folder for folder, training in runs.items() if training.name == name]
-    found = [
-        one for one in named if runs[one].without_output().status.phase == "Succeeded"
-    ] or named
+    succeeded = [one for one in named if runs[one].without_output().status.phase == "Succeeded"]
+    found = succeeded or named
     own = RunDir((parent / name).resolve())
     if own in runs and (own in found or not found):
         return own, runs[own]
