@@ -249,9 +249,10 @@ async def test_a_status_wiped_by_hand_still_knows_the_best_model_and_how_long_ag
     await harness.api.request("PUT", path, {**await harness.training(), "status": {}})
     await harness.settle()
     after = await harness.status()
-    timed = ("startedAt", "conditions", "activity")
-    assert {k: after[k] for k in after if k not in timed} == {
-        k: before[k] for k in before if k not in timed
+    assert "startedWith" not in after, "the rounds do not say which release began the training"
+    unknown = ("startedAt", "startedWith", "conditions", "activity")
+    assert {k: after[k] for k in after if k not in unknown} == {
+        k: before[k] for k in before if k not in unknown
     }
     # The expected end is estimated anew, from the time of the write.
     assert after["activity"].keys() == before["activity"].keys()

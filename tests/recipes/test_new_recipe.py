@@ -218,7 +218,7 @@ def test_a_sites_owner_is_told_of_it_tries_it_and_consents(copy):
         assert coordinator.wait(120) == 0
 
     asked = {"recipe": "Preference", "folder": "data", "patterns": ["pairs.jsonl"], "labels": []}
-    asked |= {"columns": [["chosen", "better"]], "encoding": None, "maps_labels": False}
+    asked |= {"columns": [["chosen", "better"]], "encoding": None}
     command = [sys.executable, "-m", "fedtrain.recipes.splitting.headers"]
     found = subprocess.check_output(command, input=json.dumps(asked), timeout=60, **copy.options)
     assert json.loads(found)["role"] == "chosen", "the owner's page finds the wrong column"

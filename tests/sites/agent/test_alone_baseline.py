@@ -49,6 +49,7 @@ def test_a_site_trains_alone_from_the_initial_model_of_the_gateway(tmp_path: Pat
     document = yaml.safe_load(example.file.read_text())
     spec = document["spec"]
     spec["participants"] = spec["participants"][1:2]
+    del spec["quorum"]["minimum"]
     spec |= {"evaluation": {"baselines": ["Initial", "Alone"], "every": 3}, "keep": {"last": 2}}
     example.file.write_text(yaml.safe_dump(document))
     with example.agent("hospital-a") as agent:

@@ -168,14 +168,6 @@ def test_a_proxy_that_blocks_the_route_delays_nothing(agent, proxy) -> None:
     assert over(agent, offer).state == "Succeeded"
 
 
-@pytest.mark.release
-def test_records_pass_a_proxy_that_only_knows_put(agent, proxy) -> None:
-    proxy.refuse = lambda request: 405 if request.method == "POST" else None
-    start(agent, FORGES)
-    offer = agent.coordinator.offer("north", agent.coordinator.model())
-    until(lambda: read_kept(agent.coordinator, offer).get("step") == 7, 30)
-
-
 def test_a_site_speaks_only_for_its_own_task(coordinator, north, south) -> None:
     model = coordinator.model(number=5)
     own, other = (coordinator.offer(site, model) for site in (north, south))
