@@ -27,7 +27,10 @@ def hang(*_, **__):
 """
 SCRIPT = """
 from fedtrain import rounds
-list(rounds(torch.nn.Linear(2, 2).to({device})))
+try:
+    list(rounds(torch.nn.Linear(2, 2).to({device})))
+finally:
+    {after}
 """
 HANG = "if rank == 1: dist.all_reduce = lambda tensor: hang(reduce(tensor))"
 HANG_AT_START = "dist.distributed_c10d.ProcessGroupNCCL2.__new__ = hang"
@@ -38,8 +41,8 @@ dist.all_reduce = lose
 """
 
 
-def a_script(setup: str, device: str = "local") -> str:
-    return f"{SETUP}{setup}{SCRIPT.format(device=device)}"
+def a_script(setup: str, device: str = "local", *, after: str = "pass") -> str:
+    return f"{SETUP}{setup}{SCRIPT.format(device=device, after=after)}"
 
 
 def simulate(**options: Any) -> dict[str, str]:
@@ -108,9 +111,8 @@ def test_a_recipe_checks_its_gpus(site: Site, role: str) -> None:
 
 @pytest.mark.release
 def test_the_limit_counts_neither_a_slow_rank_nor_what_follows(exchange: Exchange) -> None:
-    script = (
-        a_script(f"time.sleep(rank * {3 * LIMIT})") + f"time.sleep({2 * LIMIT})\nprint('<end>')"
-    )
+    after = f"time.sleep({2 * LIMIT}); print('<end>')"
+    script = a_script(f"time.sleep(rank * {3 * LIMIT})", after=after)
     ended = exchange.run(script, exchange.init(), processes=2, env=simulate())
     assert (ended.code, ended.log.count("<end>")) == (0, 2), ended.log
 
@@ -156,8 +158,9 @@ def test_a_wrong_interface_gets_its_remedy_from_the_real_backends(
 def test_torch_picks_the_backend_that_the_simulation_replaces(
     exchange: Exchange, nccl2: str, bound: str
 ) -> None:
-    script = a_script("") + "dist.all_reduce(torch.ones(1).to(local), group=dist.new_group())\n"
-    script += "print(f'<{rank} {dist.get_backend()} {dist.group.WORLD.bound_device_id}>')"
+    after = "dist.all_reduce(torch.ones(1).to(local), group=dist.new_group()); "
+    after += "print(f'<{rank} {dist.get_backend()} {dist.group.WORLD.bound_device_id}>')"
+    script = a_script("", after=after)
     env = simulate() | {"TORCH_DIST_USE_NCCL2": nccl2}
     ended = exchange.run(script, exchange.init(), processes=2, env=env)
     assert f"<1 cpu:gloo,cuda:nccl {bound}>" in ended.log, ended.log

@@ -89,13 +89,15 @@ def test_two_ranks_in_float32_train_as_one_does(site: Site, fsdp: bool) -> None:
     assert "<torch.bfloat16 on cuda>" not in log
 
 
-def test_a_sharded_classifier_passes_its_probe_in_bfloat16(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+# In eight steps at the higher rate, Adam magnifies bfloat16's rounding until the losses differ.
+@pytest.mark.parametrize(("bf16", "rate"), [(True, 0.001), (False, 0.01)])
+def test_a_sharded_classifier_passes_its_probe_and_trains_as_one_rank_does(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bf16: bool, rate: float
 ) -> None:
     site = ClassifierSite(tmp_path, monkeypatch)
     save_base(site.base, an_encoder().bfloat16())
     try:
-        _, log = train_alone_and_on_two(site, bf16=True, fsdp=True)
+        _, log = train_alone_and_on_two(site, bf16=bf16, fsdp=True, learningRate=rate)
     finally:
         site.exchange.stop()
-    assert "<torch.float32 on cuda>" not in log
+    assert ("<torch.float32 on cuda>" in log) != bf16
