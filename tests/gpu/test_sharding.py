@@ -100,4 +100,5 @@ def test_a_sharded_classifier_passes_its_probe_and_trains_as_one_rank_does(
         _, log = train_alone_and_on_two(site, bf16=bf16, fsdp=True, learningRate=rate)
     finally:
         site.exchange.stop()
-    assert ("<torch.float32 on cuda>" in log) != bf16
+    has_float32_layers = "<torch.float32 on cuda>" in log
+    assert has_float32_layers == (not bf16)
