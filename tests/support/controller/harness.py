@@ -95,6 +95,7 @@ class ControllerHarness:
     """
 
     def __post_init__(self) -> None:
+        self._stopped_at: datetime | None = None
         self.telemetry = OperatorMetrics()
         self.restart()
 
@@ -130,7 +131,7 @@ class ControllerHarness:
         )
 
     def clock(self) -> datetime:
-        return datetime.now(UTC) + self.clock_offset
+        return (self._stopped_at or datetime.now(UTC)) + self.clock_offset
 
     def advance_time(self, **duration: float) -> None:
         self.clock_offset += timedelta(**duration)
@@ -185,16 +186,20 @@ class ControllerHarness:
 
     async def settle(self) -> None:
         """Reconcile until nothing is left to write, also after a conflict, as the operator's queue
-        does.
+        does. The clock stands still meanwhile, or a backoff could end on a slow machine.
         """
-        for _ in range(20):
-            before = self.writes
-            try:
-                await self.reconcile()
-            except errors.Conflict:
-                continue
-            if self.writes == before:
-                return
+        self._stopped_at = datetime.now(UTC)
+        try:
+            for _ in range(20):
+                before = self.writes
+                try:
+                    await self.reconcile()
+                except errors.Conflict:
+                    continue
+                if self.writes == before:
+                    return
+        finally:
+            self._stopped_at = None
         raise AssertionError("the operator never stops writing")
 
     async def check_held(self, permission: str) -> None:
