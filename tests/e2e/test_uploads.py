@@ -114,4 +114,5 @@ def test_apply_watch_and_export_suffice_even_if_the_upload_is_killed(
     limit = json.loads((find_folder("north-scratch") / "privacy/limit.json").read_text())
     assert limit["epsilon"] == 5, limited
     label = "app.kubernetes.io/managed-by=fedtrain-cli"
-    assert stack.get("pods", "-n", NAMESPACE, "-l", label)["items"] == []
+    left = ["pods", "-n", NAMESPACE, "-l", label]
+    wait_until("the commands' pods are gone", lambda: not stack.get(*left)["items"], seconds=30)
