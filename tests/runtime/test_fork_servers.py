@@ -44,6 +44,9 @@ import resource
 status = dict(line.split(":", 1) for line in open("/proc/self/status"))
 kept = ("SigBlk", "Umask", "Threads", "Cpus_allowed")
 own = ("FEDTRAIN_PROGRAM", "FEDTRAIN_OUTCOME", "FEDTRAIN_LOCAL", "TORCHINDUCTOR_CACHE_DIR")
+# Importing torch 2.9 adds a temporary folder to the path, as it would in a new process.
+templates = sys.modules.get("torch.distributed.nn.jit.instantiator")
+of_torch = getattr(templates, "INSTANTIATED_TEMPLATE_DIR_PATH", None)
 report(
     status={name: status[name] for name in kept},
     environment={name: value for name, value in os.environ.items() if name not in own},
@@ -52,7 +55,7 @@ report(
     files=sorted(os.listdir("/proc/self/fd")),
     input=os.readlink("/proc/self/fd/0"),
     folder=os.getcwd(),
-    path=sys.path,
+    path=[folder for folder in sys.path if folder != of_torch],
     arguments=sys.argv[1:],
     leads_group=os.getpgrp() == os.getpid(),
 )
