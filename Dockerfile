@@ -12,11 +12,12 @@
 #
 # `make images` gives them the labels of a release.
 #
-# Any base with Python 3.11 or newer as `python3`, with its venv and pip, will do. Without apt, the
-# images have only the base's C compiler, and the compiled kernel only if that is gcc. Everything is in
-# one virtual environment, so `python` and `torchrun` mean the same on each of them. What is large
-# and seldom changes comes first, our own code last: a change of it moves less than a megabyte.
-ARG BASE=python:3.11-slim-bookworm
+# Any base with Python 3.15 or newer as `python3`, with its venv and pip, will do. Without apt, the
+# images have only the base's C compiler, and the compiled kernel only if that is gcc 14 or newer.
+# Everything is in one virtual environment, so `python` and `torchrun` mean the same on each of them.
+# What is large and seldom changes comes first, our own code last: a change of it moves less than a
+# megabyte.
+ARG BASE=python:3.15-slim-trixie
 
 
 FROM ${BASE} AS common

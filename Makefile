@@ -78,8 +78,8 @@ private: ## Train a private model and compare it with each hospital's own, on th
 
 INSTALL = $(WHILE) installing $(PYTHON) .ci/venv --into .venv
 .venv/ready: pyproject.toml constraints.txt
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-		{ echo "$(PYTHON) is not Python 3.11 or newer; name another: make run PYTHON=python3.12"; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15))' || \
+		{ echo "$(PYTHON) is not Python 3.15 or newer; name another: make run PYTHON=python3.15"; exit 1; }
 	@echo "== installing the command fedtrain into .venv"
 	@$(INSTALL) local,hub
 	@touch $@
@@ -236,9 +236,6 @@ test-weekly-tools.gpu: $(KERNEL)
 test-weekly-cluster: tools
 	$(TEST_ON_CLUSTER) $(addprefix --ignore=,$(GATE_CLUSTER))
 
-# Warnings that old packages cause in each other: torch 2.9 and matplotlib 3.9.
-WARNINGS_lowest = -W "ignore:TypedStorage is deprecated:UserWarning" \
-	-W "ignore::pyparsing.warnings.PyparsingDeprecationWarning"
 # Files whose release tests also depend on the versions of libraries, or on that of Kubernetes.
 OF_LIBRARIES = tests/tracking/test_mlflow.py tests/recipes/test_templates.py \
 	$(addprefix tests/hf/test_,other_tools.py reference_model.py round_arguments.py)
@@ -247,7 +244,7 @@ OF_KUBERNETES = $(addprefix tests/controller/test_,operator.py reconcile.py remo
 # Tests with the oldest or the newest dependencies. Importing those is part of the subject, so no
 # program is forked.
 TEST_VERSIONS = venv=$$($(PYTHON) .ci/venv dev $*) && PATH="$$venv/bin:$$PATH" OMP_NUM_THREADS=1 \
-	$(PYTEST) -n 2 $(WARNINGS_$*)
+	$(PYTEST) -n 2
 TEST_LIBRARIES = $(TEST_VERSIONS) -m "release and not apiserver" -k "not transformers_4" $(OF_LIBRARIES)
 NO_BYZFL = --ignore=tests/strategies/test_against_byzfl.py # its torchvision needs the pinned torch
 test-release-newest: $(addprefix test-release-newest.,quick starting libraries)

@@ -89,7 +89,7 @@ def measure_merge(work: Path) -> tuple[float, int]:
 def read_peak(pid: int) -> int:
     try:
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()
-    except (FileNotFoundError, ProcessLookupError):  # It has just ended.
+    except FileNotFoundError, ProcessLookupError:  # It has just ended.
         return 0
     return sum(1024 * int(line.split()[1]) for line in lines if line.startswith("VmHWM:"))
 

@@ -157,7 +157,7 @@ def _parameters(arguments: ast.arguments) -> Iterator[str]:
         yield f"*{_parameter(arguments.vararg, None)}"
     elif arguments.kwonlyargs:
         yield "*"
-    yield from map(_parameter, arguments.kwonlyargs, arguments.kw_defaults)
+    yield from map(_parameter, arguments.kwonlyargs, arguments.kw_defaults, strict=True)
     if arguments.kwarg:
         yield f"**{_parameter(arguments.kwarg, None)}"
 

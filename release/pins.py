@@ -48,7 +48,7 @@ def pinned(image: str) -> str:
 
     Raises CalledProcessError.
     """
-    options = ["--quiet", "--universal", "--python-version", "3.11", "--no-header", "--no-annotate"]
+    options = ["--quiet", "--universal", "--python-version", "3.15", "--no-header", "--no-annotate"]
     options += ["--generate-hashes", "--constraint", "constraints.txt", "--no-emit-index-url"]
     # uv reads the certificates from SSL_CERT_FILE, and not from PIP_CERT.
     certificates = os.environ.get("PIP_CERT") or os.environ.get("SSL_CERT_FILE")

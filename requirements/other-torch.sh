@@ -3,14 +3,14 @@
 #   sh other-torch.sh install FILE      installs a file of requirements, but with that torch
 #   sh other-torch.sh constrain FILE    puts the installed versions into a file of constraints
 set -e
-: "${TORCH:?must be a version of torch, such as 2.14.1, if TORCHVISION or TORCH_INDEX is set}"
+: "${TORCH:?must be a version of torch, such as 2.15.0, if TORCHVISION or TORCH_INDEX is set}"
 file=$2
 # The packages that differ between the builds of torch.
 replaced='^(torch==|torchvision==|triton==|cuda-|nvidia-)'
 
 install() {
     # The lower bound is that of pyproject.toml.
-    set -- "torch==$TORCH" "torch>=2.9"
+    set -- "torch==$TORCH" "torch>=2.15"
     modules=torch
     if grep -q '^torchvision==' "$file"; then
         set -- "$@" "torchvision${TORCHVISION:+==$TORCHVISION}"

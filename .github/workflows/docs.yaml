@@ -8,19 +8,19 @@ env:
   FEDTRAIN_REPOSITORY: ${{ github.server_url }}/${{ github.repository }}
 jobs:
   build:
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 30
     steps:
     - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
     - uses: actions/setup-python@a26af69be951a213d495a4c3e4e4022e16d87065 # v5.6.0
-      with: {python-version: "3.11"}
+      with: {python-version: "3.15"}
     - run: make docs
     - uses: actions/upload-pages-artifact@56afc609e74202658d3ffba0e8f6dda462b719fa # v3.0.1
       with: {path: site}
   publish:
     if: github.ref == 'refs/heads/main'
     needs: build
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 10
     permissions: {pages: write, id-token: write}
     environment: {name: github-pages}

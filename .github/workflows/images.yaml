@@ -13,8 +13,8 @@ jobs:
     strategy:
       matrix:
         include:
-        - {architecture: amd64, machine: ubuntu-24.04}
-        - {architecture: arm64, machine: ubuntu-24.04-arm}
+        - {architecture: amd64, machine: ubuntu-26.04}
+        - {architecture: arm64, machine: ubuntu-26.04-arm}
     runs-on: ${{ matrix.machine }}
     env: {ARCHITECTURE: "${{ matrix.architecture }}"}
     timeout-minutes: 60
@@ -34,7 +34,7 @@ jobs:
   index: # one name for both architectures
     if: github.ref_type == 'tag'
     needs: images
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 10
     steps:
     - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0

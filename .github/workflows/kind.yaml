@@ -6,7 +6,7 @@ on:
 permissions: {contents: read}
 jobs:
   hello:
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 30
     steps:
     - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0

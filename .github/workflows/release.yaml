@@ -17,14 +17,14 @@ jobs:
     permissions: {contents: read, packages: write}
   release:
     needs: [test, images] # the chart names the images
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 60
     steps:
     - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
     - uses: actions/setup-python@a26af69be951a213d495a4c3e4e4022e16d87065 # v5.6.0
-      with: {python-version: "3.11"}
+      with: {python-version: "3.15"}
     - uses: actions/setup-go@40f1582b2485089dde7abd97c1529aa768e1baff # v5.6.0
-      with: {go-version: "1.26", cache: false}
+      with: {go-version: "1.27", cache: false}
     - run: make publish TESTED="$GITHUB_SHA"
       # In the environment, where the name of a tag is text and no program.
       env: {GH_TOKEN: "${{ github.token }}", TAG: "${{ github.ref_name }}"}
@@ -32,12 +32,12 @@ jobs:
     needs: release
     strategy:
       fail-fast: false
-      matrix: {machine: [ubuntu-24.04-arm, macos-15]}
+      matrix: {machine: [ubuntu-26.04-arm, macos-15]}
     runs-on: ${{ matrix.machine }}
     timeout-minutes: 60
     steps:
     - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
     - uses: actions/setup-python@a26af69be951a213d495a4c3e4e4022e16d87065 # v5.6.0
-      with: {python-version: "3.11"}
+      with: {python-version: "3.15"}
     - run: make publish-wheel
       env: {GH_TOKEN: "${{ github.token }}", TAG: "${{ github.ref_name }}"}

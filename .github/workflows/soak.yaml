@@ -6,13 +6,13 @@ on:
 permissions: {contents: read}
 jobs:
   soak:
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 120
-    container: {image: "python:3.11-bookworm", options: --privileged}
+    container: {image: "python:3.15-trixie", options: --privileged}
     steps:
     - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
     - uses: actions/setup-go@40f1582b2485089dde7abd97c1529aa768e1baff # v5.6.0
-      with: {go-version: "1.26", cache: false}
+      with: {go-version: "1.27", cache: false}
     - uses: actions/cache@0057852bfaa89a56745cba8c7296529d2fc39830 # v4.3.0
       with:
         path: ~/.cache/fedtrain

@@ -76,7 +76,7 @@ class Watch:
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._sample, daemon=True)
 
-    def __enter__(self) -> "Watch":
+    def __enter__(self) -> Watch:
         adopt_orphans()
         self._thread.start()
         return self
@@ -128,7 +128,7 @@ def log(path: Path) -> Iterator[int]:
 
 def start(
     command: Sequence[str], folder: Path, environment: Mapping[str, str], name: str
-) -> "subprocess.Popen[bytes]":
+) -> subprocess.Popen[bytes]:
     """Start the command in `folder`, and write its output to `name`.log in that folder."""
     with log(folder / f"{name}.log") as out:
         return subprocess.Popen(

@@ -30,7 +30,7 @@ class Row:
     limit: float | None = None
     torchtune: float | None = None
 
-    def with_layers(self, layers: int) -> "Row":
+    def with_layers(self, layers: int) -> Row:
         """A quicker variant, to which the figures for the whole model do not apply."""
         config = {**self.config, "num_hidden_layers": layers}
         return replace(self, config=config, limit=None, torchtune=None)

@@ -6,7 +6,7 @@ FROM ${TRAINER}
 # The virtual environment belongs to root, so that a participant's pod cannot change it. A later
 # layer copies the script, so that a changed script transfers only a few kilobytes.
 USER root
-RUN HOME=/root pip install --no-cache-dir --constraint /opt/fedtrain/constraints.txt scikit-learn==1.9.1
+RUN HOME=/root pip install --no-cache-dir --constraint /opt/fedtrain/constraints.txt scikit-learn==1.10.0
 COPY train.py /workspace/
 USER 65532:65532
 WORKDIR /workspace

@@ -41,7 +41,7 @@ def read_samples(out: Path, model: str) -> list[Sample]:
 def format_row(*cells: str) -> str:
     shortened = (textwrap.shorten(cell, _WIDTH, placeholder="...") for cell in cells)
     widths = (_WIDTH, _WIDTH, 16, 16)
-    return "  ".join(map(str.ljust, shortened, widths)).rstrip()
+    return "  ".join(map(str.ljust, shortened, widths, strict=False)).rstrip()
 
 
 def describe_scores(before: list[Sample], after: list[Sample]) -> list[str]:

@@ -140,7 +140,7 @@ def _parse_report(task_id: str, entry: Mapping[str, Any], since: datetime) -> Hu
     try:
         key = AttemptKey(*contract.parse_task_id(task_id))
         state, job_uid = WorkloadState(entry["state"]), str(entry["carrier"])
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return None
     if len(task_id) > _MAX_ID_LENGTH or len(job_uid) > _MAX_ID_LENGTH:
         return None

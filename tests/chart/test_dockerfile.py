@@ -152,21 +152,21 @@ def run_other_torch(
     return subprocess.run(command, env=variables, capture_output=True, text=True, timeout=60)
 
 
-@pytest.mark.parametrize(("image", "more"), [("trainer", []), ("recipes", ["torchvision==0.29.1"])])
+@pytest.mark.parametrize(("image", "more"), [("trainer", []), ("recipes", ["torchvision==0.29.2"])])
 def test_only_another_torch_comes_from_its_index_and_all_other_pins_stay(tmp_path, image, more):
     file = tmp_path / "pins.txt"
     file.write_text((ROOT / f"requirements/{image}.txt").read_text())
     before = read_pins(file)
-    others = {"TORCHVISION": "0.29.1", "TORCH_INDEX": "an-index"}
+    others = {"TORCHVISION": "0.29.2", "TORCH_INDEX": "an-index"}
     refused = run_other_torch("install", file, **others)
     assert refused.returncode != 0
     assert "TORCH:" in refused.stderr
 
-    pinned, torch = run_other_torch("install", file, TORCH="2.14.1", **others).stdout.splitlines()
+    pinned, torch = run_other_torch("install", file, TORCH="2.15.0", **others).stdout.splitlines()
     assert "--require-hashes" in pinned
     assert "an-index" not in pinned
     allowed = PROJECT["optional-dependencies"]["trainer"]
-    assert torch.split()[2:] == ["--index-url", "an-index", "torch==2.14.1", *allowed, *more]
+    assert torch.split()[2:] == ["--index-url", "an-index", "torch==2.15.0", *allowed, *more]
     replaced = re.compile("torch|cuda|nvidia|triton")
     assert read_pins(file) == {name: before[name] for name in before if not replaced.match(name)}
 
@@ -174,17 +174,17 @@ def test_only_another_torch_comes_from_its_index_and_all_other_pins_stay(tmp_pat
 def test_the_constraints_of_an_image_follow_its_torch(tmp_path):
     file = tmp_path / "constraints.txt"
     file.write_text("# pins\nnvidia-nvtx==13\npeft==1\nsympy==2\ntorch==2.15.0\ntorchvision==1\n")
-    run_other_torch("constrain", file, "echo sympy==1; echo torch==2.14.1+cu126", TORCH="2.14.1")
-    assert sorted(file.read_text().split()) == ["peft==1", "sympy==1", "torch==2.14.1+cu126"]
+    run_other_torch("constrain", file, "echo sympy==1; echo torch==2.15.0+cu130", TORCH="2.15.0")
+    assert sorted(file.read_text().split()) == ["peft==1", "sympy==1", "torch==2.15.0+cu130"]
     for target in ("trainer", "recipes"):
         assert re.search(r"^ARG TORCH=.*other-torch.sh constrain", stage(target), re.M | re.S)
 
 
 def test_only_the_command_line_of_make_chooses_another_torch():
-    command = ["make", "-n", "images", "TORCH=2.14.1"]
+    command = ["make", "-n", "images", "TORCH=2.15.0"]
     variables = os.environ | {"TORCH_INDEX": "of-another-tool"}
     said = subprocess.check_output(command, cwd=ROOT, env=variables, text=True, timeout=60)
-    assert re.findall(r"--target (\w+) .*'TORCH=2.14.1'", said) == ["trainer", "recipes"]
+    assert re.findall(r"--target (\w+) .*'TORCH=2.15.0'", said) == ["trainer", "recipes"]
     assert "TORCH_INDEX" not in said
 
 

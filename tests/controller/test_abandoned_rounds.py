@@ -21,7 +21,7 @@ async def test_an_operator_that_dies_after_any_write_abandons_a_round_once(harne
         harness.crash_after = harness.writes + 1
         try:
             await harness.reconcile()
-        except (OperatorCrashed, errors.Conflict):
+        except OperatorCrashed, errors.Conflict:
             harness.restart()
             continue
         job = (await harness.jobs()).get(REFUSING)

@@ -30,8 +30,8 @@ RUN pip install --dry-run --no-index --constraint /opt/fedtrain/constraints.txt 
 CHECK = """
 import pathlib, torch, torchvision, yaml
 
-assert torch.__version__.startswith("2.14.1+"), torch.__version__
-assert torchvision.__version__.startswith("0.29.1+"), torchvision.__version__
+assert torch.__version__.startswith("2.15.0+"), torch.__version__
+assert torchvision.__version__.startswith("0.29.2+"), torchvision.__version__
 status = yaml.safe_load(pathlib.Path("out/status.yaml").read_text())
 assert status["phase"] == "Succeeded"
 before, *_, after = status["evaluations"]

@@ -71,7 +71,7 @@ class Collector:
         }
         try:
             await self._api.request("DELETE", path(name[0], self._namespace, name[1]), options)
-        except (errors.Gone, errors.Conflict):
+        except errors.Gone, errors.Conflict:
             return
 
     async def _let_go(self, name: Name, it: Object) -> None:
@@ -79,7 +79,7 @@ class Collector:
         changed = {**it, "metadata": {**it["metadata"], "finalizers": left}}
         try:
             await self._api.request("PUT", path(name[0], self._namespace, name[1]), changed)
-        except (errors.Gone, errors.Conflict):
+        except errors.Gone, errors.Conflict:
             return
 
 

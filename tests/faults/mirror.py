@@ -56,7 +56,7 @@ class View:
     def uids(self) -> set[str]:
         return {it["metadata"]["uid"] for it in self.objects.values()}
 
-    async def until(self, condition: Callable[["View"], Any]) -> None:
+    async def until(self, condition: Callable[[View], Any]) -> None:
         """Wait until the condition holds for the view; the caller sets a time limit."""
         while not condition(self):
             self._changed.clear()
@@ -126,7 +126,7 @@ class Mirror:
                         if event["type"] == "ERROR":
                             break
                         self._heard(event["type"], plural, event["object"])
-            except (aiohttp.ClientError, TimeoutError, OSError):
+            except aiohttp.ClientError, TimeoutError, OSError:
                 await asyncio.sleep(0.3)  # the API server is away, perhaps killed by the runner
 
     def _listed(self, plural: str, items: list[Object]) -> None:

@@ -112,7 +112,7 @@ class Operators:
                 lease = await api.request("GET", f"{leases}/fedtrain-operator")
                 lease["spec"]["holderIdentity"] = f"{heir}-0"
                 await api.request("PUT", f"{leases}/fedtrain-operator", lease)
-            except (errors.Conflict, errors.Gone, errors.Unavailable):
+            except errors.Conflict, errors.Gone, errors.Unavailable:
                 continue
             self.says(f"the lease goes to {heir}")
             proxy.hit.append(f"the lease went to {heir}")

@@ -192,7 +192,7 @@ class Proxy:
                 kept = ("Content-Type", "Content-Encoding", "Retry-After")
                 told = {name: answer.headers[name] for name in kept if name in answer.headers}
                 return answer.status, told, await answer.read()
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             return None
 
     def _as_it_was(self, url: str, answer: bytes, faults: Iterable[Fault]) -> bytes:
@@ -230,7 +230,7 @@ class Proxy:
                 async for line in lines(answer.content):
                     if not await self._pass(response, line):
                         break
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             pass  # one end of the connection is gone, so the proxy closes the other end, too
         finally:
             self._watches.discard(task)

@@ -293,7 +293,7 @@ class Run(User):
             except errors.Unavailable:
                 again = True
                 await asyncio.sleep(0.3)
-            except (errors.AlreadyExists, errors.Gone):
+            except errors.AlreadyExists, errors.Gone:
                 if not again:
                     raise
                 return {}

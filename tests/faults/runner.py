@@ -48,7 +48,7 @@ class FaultRunner:
     @contextlib.asynccontextmanager
     async def open(
         cls, kubeconfig: pathlib.Path, folder: pathlib.Path, planted: str = ""
-    ) -> AsyncIterator["FaultRunner"]:
+    ) -> AsyncIterator[FaultRunner]:
         """Open a runner for an API server with fedtrain's CRDs. planted: code that gives all
         operators a bug, to check that the runner finds the bug.
         """

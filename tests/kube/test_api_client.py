@@ -4,12 +4,9 @@ import contextlib
 import json
 import os
 import socket
-import sys
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
-import urllib3
 import websocket
 from kubernetes.stream import ws_client
 
@@ -79,9 +76,7 @@ def test_the_proxy_of_a_kubeconfig_is_used_even_for_loopback(tmp_path):
     ("trusted", "host", "is_accepted"),
     [("old", "fed.test", True), ("other", "fed.test", False), ("old", "other.test", False)],
 )
-def test_an_old_ca_is_verified_on_python_3_13(tmp_path, monkeypatch, trusted, host, is_accepted):
-    newer = SimpleNamespace(**vars(sys) | {"version_info": (3, 13)})
-    monkeypatch.setattr(urllib3.util.ssl_, "sys", newer)
+def test_an_old_ca_is_verified(tmp_path, trusted, host, is_accepted):
     pki = Pki(tmp_path, has_key_identifiers=False)
     pki.ca("other")
     with answering(pki.server("api", pki.ca("old"))) as api:

@@ -55,7 +55,7 @@ class Run:
             folder.write_status(training.status)
         return list(ledgers.find_uncounted(training, training.spec, self.machine))
 
-    def train(self) -> "Run":
+    def train(self) -> Run:
         assert self.start() == []
         self.scratch.mkdir(parents=True, exist_ok=True)
         ledger.record(self.scratch, replace(LINE, uid=self.training.uid))

@@ -69,7 +69,7 @@ def within(given: Any, stored: Any) -> bool:
     if isinstance(given, dict):
         return all(name in stored and within(value, stored[name]) for name, value in given.items())
     if isinstance(given, list):
-        return len(given) == len(stored) and all(map(within, given, stored))
+        return len(given) == len(stored) and all(map(within, given, stored, strict=True))
     return bool(given == stored)
 
 

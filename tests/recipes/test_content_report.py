@@ -95,14 +95,14 @@ def test_comparing_texts_takes_no_memory_for_each(tmp_path, monkeypatch):
     monkeypatch.setattr(conflicts, "_BLOCK_BYTES", 1024)
     tracemalloc.start()
     with conflicts.write_labeled(tmp_path) as note:
-        for line in range(10_001):
-            record = Encoded(rows=[], key=str(line % 10_000), content=[str(line)])
+        for line in range(50_001):
+            record = Encoded(rows=[], key=str(line % 50_000), content=[str(line)])
             note(record, Location("a.csv", line))
     (warning,) = conflicts.describe_conflicts("files", [tmp_path])
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
-    assert "first in a.csv, line 10000" in warning
-    assert peak < 80_000, "the files' buffers take less than one hash for each record would"
+    assert "first in a.csv, line 50000" in warning
+    assert peak < 8 * 50_000, "the files' buffers take less than one hash for each record would"
 
 
 LOSSES = {

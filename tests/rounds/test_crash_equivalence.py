@@ -98,7 +98,7 @@ class Play:
     is_behind: bool = False
     since: dict[AttemptKey, int] = field(default_factory=dict)
 
-    def played(self) -> "Play":
+    def played(self) -> Play:
         for step in range(STEPS):
             self.settles()
             if self.cluster.training.status.terminal:

@@ -58,7 +58,7 @@ def test_they_equal_those_of_scikit_learn(tmp_path: Path, total: int, fits: bool
     labels = [f"card_problem_{number * 7919 % 10007}" for number in range(total)]
     status = evaluate(tmp_path, labels).training.status
     columns = precision_recall_fscore_support(
-        *make_predictions(labels), labels=labels, zero_division=0
+        *make_predictions(labels), labels=labels, average=None, zero_division=0
     )
     expected = dict(zip(labels, zip(*columns, strict=True), strict=True))
     scores = status.label_scores

@@ -79,7 +79,7 @@ FAULTS = [
     (RuntimeError("Found no NVIDIA driver on your system."), "GPUsMissing", "LD_LIBRARY_PATH"),
     (RuntimeError("The NVIDIA driver on your system is too old"), "GPUsMissing", "580"),
     (RuntimeError("CUDA error: no kernel image is available"), "GPUsMissing", "V100"),
-    (RuntimeError("CUDA driver version is insufficient"), "GPUsMissing", "torch 2.14"),
+    (RuntimeError("CUDA driver version is insufficient"), "GPUsMissing", "580"),
     (RuntimeError("CUDA error: invalid device ordinal"), "GPUsMissing", "processesPerNode"),
     (AssertionError("Torch not compiled with CUDA enabled"), "GPUsMissing", "ROCm"),
 ]

@@ -78,7 +78,7 @@ class Views:
         self.cluster.training = self.cluster.training.replace(uid=UID)
         self.cluster.budget_attempts = 100
 
-    def train(self) -> "Views":
+    def train(self) -> Views:
         """Let everybody send the update of round 1."""
         cluster, colluders = self.cluster.in_round(1), self.roster.colluders
         for key in cluster.active_tasks(Role.TRAIN):

@@ -38,7 +38,6 @@ def unpack_release(commit: str, folder: Path, *others: str) -> str:
     archive = folder.with_suffix(".tar")
     _run_git(commit, "archive", f"--output={archive}", commit, "operator", "trainer", *others)
     with tarfile.open(archive) as opened:
-        opened.extraction_filter = getattr(tarfile, "data_filter", None)
         opened.extractall(folder)
     return os.pathsep.join(str(folder / name) for name in ("operator", "trainer"))
 

@@ -4,7 +4,6 @@
 """
 
 from collections.abc import Generator
-from typing import TypeVar
 
 import pytest
 
@@ -16,10 +15,8 @@ EXPECTED = {
 }
 """The beginning of a skip's message → why even a machine with all tools may skip the test."""
 
-Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
-
-def fail_if_unexpected(report: Report) -> Report:
+def fail_if_unexpected[Report: (pytest.TestReport, pytest.CollectReport)](report: Report) -> Report:
     if report.skipped and isinstance(report.longrepr, tuple):
         message = report.longrepr[2].removeprefix("Skipped: ")
         if not message.startswith(tuple(EXPECTED)):
@@ -32,10 +29,14 @@ def fail_if_unexpected(report: Report) -> Report:
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_makereport() -> Generator[None, Report, Report]:
+def pytest_runtest_makereport[Report: (pytest.TestReport, pytest.CollectReport)]() -> Generator[
+    None, Report, Report
+]:
     return fail_if_unexpected((yield))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_make_collect_report() -> Generator[None, Report, Report]:
+def pytest_make_collect_report[Report: (pytest.TestReport, pytest.CollectReport)]() -> Generator[
+    None, Report, Report
+]:
     return fail_if_unexpected((yield))

@@ -74,7 +74,7 @@ def test_the_records_are_known_only_if_everybody_has_counted_them(samples, unit,
     ],
 )
 def test_means_are_unweighted_if_several_evaluators_all_sent_one(samples, from_counts, expected):
-    tasks = [*map(reported, ("north", "south"), samples), failed("west")]
+    tasks = [*map(reported, ("north", "south"), samples, strict=False), failed("west")]
     metrics = TOTALS | {"memorization_auc": 0.5}
     record = a_round(2, evaluation=tasks, metrics=metrics, from_counts=from_counts)
     assert coverage.measure(spec_with(), record).unweighted is expected

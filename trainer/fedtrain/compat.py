@@ -12,19 +12,17 @@ import re
 import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from fedtrain.errors import ContractError
 from fedtrain.log import log
 
-_T = TypeVar("_T")
-
 OLDEST = {
-    "accelerate": "1.10",
-    "huggingface_hub": "1.5",
+    "accelerate": "1.15",
+    "huggingface_hub": "2.4",
     "peft": "0.22",
     "sentence_transformers": "6",
-    "torch": "2.9",
+    "torch": "2.15",
     "transformers": "5.24",
     "trl": "1.20",
 }
@@ -32,31 +30,31 @@ OLDEST = {
 
 
 @dataclass(frozen=True)
-class PrivateName(Generic[_T]):
+class PrivateName[T]:
     """A private attribute of a library's objects, or of `module` if that is given."""
 
     library: str
     name: str
     module: str = ""
 
-    def get(self, owner: object) -> _T:
+    def get(self, owner: object) -> T:
         """Raises ContractError (LibraryUnsupported) if `owner` lacks the attribute."""
         try:
-            value: _T = getattr(owner, self.name)
+            value: T = getattr(owner, self.name)
         except AttributeError as error:
             raise self._explain_absence() from error
         return value
 
-    def set(self, owner: object, value: _T) -> None:
+    def set(self, owner: object, value: T) -> None:
         """Replace the attribute's value; raises like `get`."""
         self.get(owner)
         setattr(owner, self.name, value)
 
-    def find(self, owner: object) -> _T | None:
+    def find(self, owner: object) -> T | None:
         """The value or None, for an attribute that only some objects have."""
         return getattr(owner, self.name, None)
 
-    def load(self) -> _T:
+    def load(self) -> T:
         """Import the name from its module; raises like `get`."""
         return self.get(self.import_module())
 

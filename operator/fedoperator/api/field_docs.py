@@ -1,7 +1,6 @@
 """Reads field descriptions, the strings under the fields in the source code of the models.
 
-pydantic could do this too, but it would do so for all models whenever a command starts. The parser
-avoids `ast`, because in Debian's Python 3.11.2 `ast.parse` is not thread-safe.
+pydantic could do this too, but it would do so for all models whenever a command starts.
 """
 
 import functools

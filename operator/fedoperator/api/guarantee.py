@@ -21,7 +21,7 @@ class Exposure(StatusModel):
     earlier_without_noise: bool = False
     """Whether an earlier training of the initial model had no differential privacy."""
 
-    def merge(self, other: "Exposure | None") -> "Exposure":
+    def merge(self, other: Exposure | None) -> Exposure:
         """The worse of both, because nobody forgets a key when its participant moves to a site."""
         other = other or Exposure()
         return Exposure(

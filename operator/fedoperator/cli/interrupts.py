@@ -52,7 +52,7 @@ def recover_interrupts() -> Iterator[None]:
         # A variable for the interrupt would keep it alive through its own traceback.
         raise _create_interrupt(on_discard=repeat_interrupt)
 
-    def report_other_errors(unraisable: "sys.UnraisableHookArgs") -> None:
+    def report_other_errors(unraisable: sys.UnraisableHookArgs) -> None:
         if unraisable.exc_type is not KeyboardInterrupt:
             previous_hook(unraisable)
 
@@ -76,7 +76,7 @@ def recover_interrupts() -> Iterator[None]:
 
 
 def _is_caused_by_interrupt(error: BaseException) -> bool:
-    """Python 3.11 wraps an interrupt in `__set_name__`, and a lazy import may wrap that again."""
+    """A library's lazy import may wrap an interrupt in errors of its own."""
     seen = set()
     while error.__cause__ is not None and id(error) not in seen:  # `raise error from error` loops
         seen.add(id(error))

@@ -91,7 +91,7 @@ def _has_request(root: Path, name: str | None, uid: str | None) -> bool:
     )
 
 
-def open_site(options: argparse.Namespace) -> "Site":
+def open_site(options: argparse.Namespace) -> Site:
     """The site of the request NAME: in --out, in the account's folder, or on the cluster."""
     default_to_account(options, options.name)
     if options.out is not None:
@@ -106,7 +106,7 @@ def open_site(options: argparse.Namespace) -> "Site":
     return ClusterSite(server)
 
 
-def open_for_answer(options: argparse.Namespace) -> "Site":
+def open_for_answer(options: argparse.Namespace) -> Site:
     """As `open_site`, but refuses a copy of a site's records."""
     if options.out is not None and is_copy(options.out):
         raise UsageError(
@@ -116,7 +116,7 @@ def open_for_answer(options: argparse.Namespace) -> "Site":
     return open_site(options)
 
 
-def resolve(options: argparse.Namespace) -> "Snapshot | None":
+def resolve(options: argparse.Namespace) -> Snapshot | None:
     """The consents that NAME and --out select, or None if NAME is a coordinator's training."""
     if options.out is not None:
         if not is_agent_folder(options.out):

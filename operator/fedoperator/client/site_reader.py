@@ -45,7 +45,7 @@ def read_folder(folder: RunDir) -> Sites | None:
     )
 
 
-def read_cluster(server: "KubeClient") -> Sites:
+def read_cluster(server: KubeClient) -> Sites:
     """The FederatedSites of the client's namespace. Raises UsageError."""
     stored = {}
     for document in server.list(server.resource_path(site_api.PLURAL)):

@@ -243,7 +243,10 @@ class Committer:
                 await self._create_shared_objects(training, w, cache, rejected) for w in batch
             ]
             creations = map(
-                functools.partial(self._create_job, training, placement), batch, problems
+                functools.partial(self._create_job, training, placement),
+                batch,
+                problems,
+                strict=True,
             )
             # Wait for all requests: none may still run when the reconciliation ends.
             outcomes = await asyncio.gather(*creations, return_exceptions=True)

@@ -177,10 +177,10 @@ class ModelShape:
     window: int
     heads: int
     stored_bytes: int
-    encoder: "ModelShape | None" = None
+    encoder: ModelShape | None = None
 
     @property
-    def stacks(self) -> tuple["ModelShape", ...]:
+    def stacks(self) -> tuple[ModelShape, ...]:
         return (self,) if self.encoder is None else (self, self.encoder)
 
     @property

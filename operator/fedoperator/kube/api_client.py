@@ -26,7 +26,7 @@ def create_api_client(config: Any) -> Any:
 
 
 def _create_context(ca: str, certificate: str | None, key: str | None) -> ssl.SSLContext:
-    """Verify the chain and the host name, but do not demand key identifiers, as Python 3.13 does.
+    """Verify the chain and the host name, but do not demand key identifiers, as Python does.
     The CAs of old EKS clusters lack them (kubernetes-client/python#2394)."""
     context = create_urllib3_context()
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT

@@ -50,7 +50,7 @@ async def load_config(kubeconfig: Path | None = None) -> kubernetes.Configuratio
         except load.ConfigException:
             await load.load_kube_config(client_configuration=config)
     config.proxy, config.client_session_kwargs = find_proxy(config), {"trust_env": False}
-    # Otherwise Python 3.13 rejects a CA without key identifiers, as old EKS clusters have.
+    # Otherwise Python rejects a CA without key identifiers, as old EKS clusters have.
     config.disable_strict_ssl_verification = True
     # 0 allows any number of connections, so that slow writes never delay the lease's renewal.
     config.connection_pool_maxsize = 0

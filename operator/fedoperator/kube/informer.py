@@ -93,20 +93,20 @@ class Informer:
             self._stopping = True
             self._stop.set()
 
-    def _run_kopf_thread(self, ended: "asyncio.Future[None]") -> None:
+    def _run_kopf_thread(self, ended: asyncio.Future[None]) -> None:
         """Run kopf and pass its error to the caller's event loop, since a thread swallows it."""
         try:
             asyncio.run(self._run_kopf(ended))
         except BaseException as error:
             self._report_exit(ended, error)
 
-    def _report_exit(self, ended: "asyncio.Future[None]", error: BaseException | None) -> None:
+    def _report_exit(self, ended: asyncio.Future[None], error: BaseException | None) -> None:
         if not self._stopping:
             error = error or RuntimeError("kopf ended by itself")
             failure = RuntimeError(f"the watch ended: {error!r}")
             self._loop.call_soon_threadsafe(_set_failure, ended, failure)
 
-    async def _run_kopf(self, ended: "asyncio.Future[None]") -> None:
+    async def _run_kopf(self, ended: asyncio.Future[None]) -> None:
         cluster_wide, own_tasks = not self._namespace, asyncio.all_tasks()
         try:
             tasks = await kopf.spawn_tasks(
@@ -176,7 +176,7 @@ class _NoDiffBaseStorage(kopf.DiffBaseStorage):
         raise NotImplementedError("the operator stores no state on watched objects")
 
 
-def _set_failure(ended: "asyncio.Future[None]", error: Exception) -> None:
+def _set_failure(ended: asyncio.Future[None], error: Exception) -> None:
     if not ended.done():
         ended.set_exception(error)
 

@@ -208,5 +208,5 @@ def _list_trainings(folder: Path) -> set[str]:
     """The uids of the trainings that a ledger has charged, or its path if it cannot be read."""
     try:
         return {update.uid for one in ledger.read(folder).site for update in one.updates}
-    except (ledger.LedgerError, OSError):
+    except ledger.LedgerError, OSError:
         return {str(folder)}

@@ -38,7 +38,7 @@ class PauseLog:
         if self._file.exists():
             try:
                 stored = _Stored.model_validate_json(self._file.read_bytes())
-            except (OSError, pydantic.ValidationError):
+            except OSError, pydantic.ValidationError:
                 warn(f"warning: cannot read {self._file}, so the deadlines start over")
         self.started_at = truncate_time(now)
         self.pauses = stored.pauses

@@ -69,7 +69,7 @@ class SuspensionWatcher:
     def _read_file(self) -> None:
         try:
             spec = manifest.load(str(self._file)).training.get("spec")
-        except (manifest.UnreadableError, UsageError):
+        except manifest.UnreadableError, UsageError:
             self.warn(f"{self._file} cannot be read now, so spec.suspend stays as it was")
             return
         value = spec.get("suspend") if isinstance(spec, dict) else self._in_file

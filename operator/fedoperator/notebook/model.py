@@ -19,7 +19,7 @@ class StateDict(dict[str, "np.ndarray[Any, Any]"]):
 
     path: Path
 
-    def torch(self) -> "dict[str, Any]":
+    def torch(self) -> dict[str, Any]:
         """Return torch tensors that share the arrays' memory, ready for `load_state_dict`."""
         import torch
 

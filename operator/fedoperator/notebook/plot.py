@@ -14,9 +14,7 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 
-def plot_history(
-    rounds: Sequence[Round], metrics: Sequence[str], ax: "Axes | None"
-) -> "list[Axes]":
+def plot_history(rounds: Sequence[Round], metrics: Sequence[str], ax: Axes | None) -> list[Axes]:
     """Draw one plot per metric, or all of them on `ax`. Raises UsageError for unknown metrics."""
     try:
         from matplotlib import pyplot
@@ -49,7 +47,7 @@ def plot_history(
     return axes
 
 
-def _draw(rounds: Sequence[Round], name: str, ax: "Axes", label: str) -> None:
+def _draw(rounds: Sequence[Round], name: str, ax: Axes, label: str) -> None:
     """Draw lines for the global model and the participants' mean, and a dot per participant."""
     measured = [(r.number, r.metrics[name]) for r in rounds if name in r.metrics]
     means = [(r.number, r.trained()[name]) for r in rounds if name in r.trained()]

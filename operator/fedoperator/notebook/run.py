@@ -111,7 +111,7 @@ class Run(abc.ABC):
         result = self.result
         return self._load_model(result.model if result else None, exchange)
 
-    def plot(self, *metrics: str, ax: "Axes | None" = None) -> "list[Axes]":
+    def plot(self, *metrics: str, ax: Axes | None = None) -> list[Axes]:
         """Plot metrics by round, with lines for global models and dots for participants.
 
         Args:

@@ -74,7 +74,7 @@ class FederatedTraining:
         copied: dict[str, Any] = to_plain(self._document, {})
         return copied
 
-    def replace(self, **changes: Any) -> "FederatedTraining":
+    def replace(self, **changes: Any) -> FederatedTraining:
         """Return a modified copy. Raises `Invalid` if validation fails.
 
         Args:
@@ -92,7 +92,7 @@ class FederatedTraining:
         return dump_yaml(self._document)
 
     @classmethod
-    def from_yaml(cls, source: str | Path) -> "FederatedTraining":
+    def from_yaml(cls, source: str | Path) -> FederatedTraining:
         """Load a manifest with exactly one training. Raises `Invalid` if validation fails.
 
         Args:
@@ -153,7 +153,7 @@ class FederatedTraining:
         *,
         kubeconfig: str | Path | None = None,
         context: str | None = None,
-    ) -> "ClusterRun":
+    ) -> ClusterRun:
         """Create or update the training on a cluster. Raises `Refused` on failure.
 
         Args:

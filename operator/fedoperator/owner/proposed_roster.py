@@ -49,7 +49,7 @@ def accept(consent: Consent, site: Site, typed: str) -> str:
     return f"you have accepted the roster with {', '.join(shown.others)}"
 
 
-def _check(consent: Consent, site: Site) -> "tuple[RosterReview, Roster] | None":
+def _check(consent: Consent, site: Site) -> tuple[RosterReview, Roster] | None:
     """Raises UsageError if the roster must not be accepted."""
     asked, context = consent.status.asked, consent.status.context
     if asked is None or asked.roster is None or context is None or not context.proposed_roster:
@@ -86,7 +86,7 @@ def _check(consent: Consent, site: Site) -> "tuple[RosterReview, Roster] | None"
     return shown, roster
 
 
-def _find_problem(roster: "Roster", name: str, key: str, wanted: str) -> str | None:
+def _find_problem(roster: Roster, name: str, key: str, wanted: str) -> str | None:
     if name not in roster.keys:
         return f"has no key for {name}"
     if roster.keys[name] != key:

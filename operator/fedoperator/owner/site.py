@@ -19,7 +19,7 @@ KEY_FILE = "key"
 class Snapshot:
     """Some of a site's consents as they were read, and why those in `errors` are invalid."""
 
-    site: "Site"
+    site: Site
     consents: list[Consent]
     errors: dict[str, str]
 

@@ -7,7 +7,7 @@ Readers ignore unknown keys, so either end may be newer, and they convert no val
 import dataclasses
 import functools
 from collections.abc import Callable, Mapping
-from typing import Annotated, Any, Self, TypeVar, dataclass_transform
+from typing import Annotated, Any, Self, dataclass_transform
 
 import pydantic
 import pydantic_core
@@ -15,8 +15,6 @@ from pydantic import Field, OnErrorOmit, StrictInt, StrictStr
 from pydantic.alias_generators import to_camel
 
 from fedoperator.api.base import NAME_LIMIT, NAME_PATTERN, UID_PATTERN
-
-T = TypeVar("T")
 
 Name = Annotated[StrictStr, Field(pattern=NAME_PATTERN, max_length=NAME_LIMIT)]
 Uid = Annotated[StrictStr, Field(pattern=UID_PATTERN)]
@@ -67,7 +65,7 @@ class Message:
         return {key: value for key, value in dump(self).items() if not self.is_omitted(key, value)}
 
 
-def validate(kind: type[T], document: object, *path: str, **options: Any) -> T:
+def validate[T](kind: type[T], document: object, *path: str, **options: Any) -> T:
     """Read the part of a message at `path`. Raises ValueError, whose text is safe to print."""
     try:
         valid: T = _build_adapter(kind).validate_python(document, **options)

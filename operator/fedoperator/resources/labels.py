@@ -55,7 +55,7 @@ def attempt_key(job: View) -> AttemptKey | None:
             participant=labels.get(PARTICIPANT_LABEL, ""),
             attempt=int(labels[ATTEMPT_LABEL]),
         )
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
 
 

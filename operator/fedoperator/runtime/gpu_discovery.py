@@ -103,6 +103,6 @@ def count_devices() -> int:
         # `cuInit` starts threads and holds the devices open, so it gets a process of its own.
         command = [sys.executable, "-I", "-S", "-c", _COUNT_DEVICES]
         found = subprocess.run(command, capture_output=True, check=True, timeout=_DRIVER_SECONDS)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return 0
     return int(found.stdout)

@@ -74,7 +74,7 @@ class Machine:
     def cards(self) -> tuple[gpu_discovery.Card, ...]:
         return self.inspected or tuple(gpu_discovery.Card(name=name) for name in self.gpus)
 
-    def inspect_gpus(self, warn: Callable[[str], None]) -> "Machine":
+    def inspect_gpus(self, warn: Callable[[str], None]) -> Machine:
         """This machine with what torch says about its GPUs, which is asked only once."""
         cards = self.inspected or gpu_discovery.inspect_cards(self.gpus, inherited_env(), warn)
         return replace(self, inspected=cards)

@@ -34,6 +34,6 @@ def _read(path: Path) -> ProgressRecord | None:
         with open_regular(path) as file:
             age = max(0.0, time.time() - os.fstat(file.fileno()).st_mtime)
             record = ProgressRecord.from_json(file.read(PROGRESS_LIMIT + 1))
-    except (OSError, ValueError):  # none has been written yet, or the script has spoiled it
+    except OSError, ValueError:  # none has been written yet, or the script has spoiled it
         return None
     return record.after(age) if age < activity.KEPT_SECONDS else None

@@ -99,7 +99,7 @@ def read(name: str, run_dir: RunDir) -> WorkloadStatus | None:
             else None,
             result=document["result"],
         )
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None
     return child if child.finished else None
 

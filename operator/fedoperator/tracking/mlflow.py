@@ -195,7 +195,7 @@ class MlflowTracker:
         """Translate client errors, and drop the cached state so that the next call rereads it."""
         try:
             yield
-        except (TrackerRejected, TrackerUnavailable):
+        except TrackerRejected, TrackerUnavailable:
             self._known.pop(self._key(run), None)
             raise
         except Exception as error:  # a server that is not MLflow can cause any error

@@ -62,7 +62,7 @@ class TrackedRun:
     finished_at: datetime | None
     params: Mapping[str, str]
     tags: Mapping[str, str]
-    result: "Step | None" = None
+    result: Step | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -121,6 +121,6 @@ def tally_line(line: Mapping[str, Any]) -> Tallies:
             if not 0 <= row["recall"] <= 1:
                 return {}
             tallies[row["label"]] = Tally(round(row["recall"] * records), records)
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return {}
     return tallies

@@ -212,7 +212,7 @@ async def test_500_sites_wait_at_once(coordinator: Coordinator) -> None:
                 return await answer.json()
 
         marks = [answer["mark"] for answer in await asyncio.gather(*map(ask, sites))]
-        waiting = asyncio.gather(*map(ask, sites, marks))
+        waiting = asyncio.gather(*map(ask, sites, marks, strict=True))
         await asyncio.sleep(2)
         offers = [coordinator.offer(site, model) for site in sites]
         answers = await waiting

@@ -102,7 +102,7 @@ class Federation:
     def folder_of(self, participant: str, attempt: int = 1, round_number: int = 1) -> Path:
         return self.root / update_folder(participant, round_number, attempt)
 
-    def with_update(self, name: str, deltas: Arrays, samples: int = 1, **said: Any) -> "Federation":
+    def with_update(self, name: str, deltas: Arrays, samples: int = 1, **said: Any) -> Federation:
         """Publish an update with the tensors `deltas` as participant `name`; `said` replaces fields
         of the update's receipt.
         """
@@ -126,7 +126,7 @@ class Federation:
         self.candidates.append((name, 1))
         return self
 
-    def with_file(self, participant: str, write: Callable[[Path], None]) -> "Federation":
+    def with_file(self, participant: str, write: Callable[[Path], None]) -> Federation:
         """Publish the update file that `write` creates, with a receipt whose digest consists of
         zeros.
         """

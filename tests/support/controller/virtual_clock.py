@@ -11,7 +11,7 @@ from typing import Any
 class _Sleepless(selectors.DefaultSelector):  # type: ignore[misc, valid-type]
     """A selector that moves the loop's clock instead of sleeping."""
 
-    loop: "FastLoop"
+    loop: FastLoop
 
     def select(self, timeout: float | None = None) -> list[Any]:
         assert timeout is not None, "all tasks wait, and no timer will wake them"

@@ -69,7 +69,7 @@ def _stand_in(
         pid = marshal.loads(server.recv(64))
         for number in numbers.difference(_NOT_FORWARDED):
             _signal.signal(number, lambda number, _: _forward(pid, number))
-    except (OSError, EOFError):  # the server has failed, or has just exited for lack of work
+    except OSError, EOFError:  # the server has failed, or has just exited for lack of work
         return
     finally:
         _signal.pthread_sigmask(_signal.SIG_SETMASK, mask)

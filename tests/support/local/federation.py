@@ -75,7 +75,7 @@ class Federation:
         self.started: list[subprocess.Popen[str]] = []
         (folder / "train.py").write_text(SCRIPT)
 
-    def of(self, *participants: dict[str, Any], rounds: int = 2, **spec: Any) -> "Federation":
+    def of(self, *participants: dict[str, Any], rounds: int = 2, **spec: Any) -> Federation:
         """Write the training file. participants: name → arguments of the script, as in
         {"a": ["--part", "0"]}. Unless `spec` says otherwise, one update is enough for a round."""
         named = {name: args for one in participants for name, args in one.items()}
@@ -98,7 +98,7 @@ class Federation:
         self.file.write_text(yaml.safe_dump(document))
         return self
 
-    def like_undisturbed(self, *args: str, **spec: Any) -> "Federation":
+    def like_undisturbed(self, *args: str, **spec: Any) -> Federation:
         """Write the training file of the run `undisturbed`. args: more arguments of the script.
         spec: fields that replace those of the run `undisturbed`."""
         fields = {"rounds": 3, "parameters": {"lr": 0.2}, "evaluation": {"by": "a"}}

@@ -1,7 +1,5 @@
 """Takes one step with a GPU's defaults and one with padding, in one process or under torchrun."""
 
-import contextlib
-import importlib.util
 import json
 import sys
 from pathlib import Path
@@ -9,6 +7,7 @@ from unittest import mock
 
 import torch
 from torch.distributed.tensor import DTensor
+from torch.nn.attention import varlen
 
 from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.training import attention
@@ -29,11 +28,6 @@ def make_records():
 
 
 def record_varlen_calls():
-    """Wrap `varlen_attn` in a mock. torch 2.9 lacks the function, so its mock is never called."""
-    if importlib.util.find_spec("torch.nn.attention.varlen") is None:
-        return contextlib.nullcontext(mock.Mock())
-    from torch.nn.attention import varlen
-
     return mock.patch.object(varlen, "varlen_attn", wraps=varlen.varlen_attn)
 
 

@@ -221,7 +221,7 @@ class ResidentCluster(SimulatedCluster):
         if workload.resident and not self.jobs[identity].resident:
             self.jobs[identity] = replace(self.jobs[identity], resident=True)
 
-    def settle(self, limit: int = 50) -> "ResidentCluster":
+    def settle(self, limit: int = 50) -> ResidentCluster:
         super().settle(limit)
         # An old list of Jobs may cause a second Job for a participant; the operator deletes the
         # older Job. At the end of the training, the scripts of both Jobs have a minute to end.

@@ -85,7 +85,7 @@ class SiteCluster(SimulatedCluster):
     _seen: tuple[WorkloadStatus, ...] | None = None
 
     @contextlib.contextmanager
-    def running(self) -> Iterator["SiteCluster"]:
+    def running(self) -> Iterator[SiteCluster]:
         """Start the gateway, with the simulation's clock."""
         with mock.patch.object(liveness, "datetime", SimpleNamespace(now=lambda _: self.now)):
             self._liveness = liveness.SiteLiveness()

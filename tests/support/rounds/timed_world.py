@@ -60,7 +60,7 @@ class TimedWorld:
     _placed: dict[AttemptKey, str] = field(default_factory=dict)
     _ends: dict[AttemptKey, datetime] = field(default_factory=dict)
 
-    def run(self, hours: float = 72) -> "TimedWorld":
+    def run(self, hours: float = 72) -> TimedWorld:
         """Continue until the training has ended, or for so many hours."""
         cluster = self.cluster
         until = cluster.now + timedelta(hours=hours)

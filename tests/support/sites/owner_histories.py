@@ -57,7 +57,7 @@ class SiteState:
             actions.append(Action.WAVER)
         return actions
 
-    def apply(self, action: Action) -> "SiteState":
+    def apply(self, action: Action) -> SiteState:
         match action:
             case Action.APPEND:
                 return self

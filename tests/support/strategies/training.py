@@ -53,7 +53,7 @@ class Training:
         self.monkeypatch.setenv(SCRATCH_ENV, str(self.root / "scratch"))
         (self.root / "exchange").mkdir(parents=True)
 
-    def begin(self, model: Any) -> "Training":
+    def begin(self, model: Any) -> Training:
         """Publish `model` as the initial global model."""
         self._perform(Role.INIT, self.participants[0], 1, global_folder(0, 1))
         assert list(rounds(model)) == []

@@ -169,7 +169,7 @@ def read_object(file: Path, damaged: list[Path] | None = None) -> dict[str, Any]
         return as_dict(json.loads(file.read_text(encoding="utf-8")))
     except FileNotFoundError:
         return {}
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         if damaged is not None:
             damaged.append(file)
         return {}

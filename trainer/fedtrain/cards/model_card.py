@@ -291,7 +291,7 @@ def _find_base(
     try:
         config = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
         candidates.append((config.get("base_model_name_or_path"), config.get("revision")))
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         pass  # A script may publish any text under this name, and then it names no base model.
     if origin is not None:
         candidates.append((origin.hub, origin.commit))

@@ -140,7 +140,7 @@ class OptimizerState:
     def _forget(self) -> None:
         self._kept = None
 
-    def _take_kept(self) -> "_Kept | None":
+    def _take_kept(self) -> _Kept | None:
         """The state that was saved last, unless the script has changed it since."""
         kept, self._kept = self._kept, None
         if self._hook is not None:

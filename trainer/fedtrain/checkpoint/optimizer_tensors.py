@@ -19,7 +19,7 @@ from torch import Tensor, nn
 from fedtrain.checkpoint.storage import CheckpointError
 from fedtrain.models.tensor_names import named_tensors
 
-_unused_slots: "weakref.WeakKeyDictionary[Any, list[tuple[Tensor, Any]]]" = (
+_unused_slots: weakref.WeakKeyDictionary[Any, list[tuple[Tensor, Any]]] = (
     weakref.WeakKeyDictionary()
 )
 """For each optimizer, the restored (parameter, slot) pairs that it has not stepped with yet."""

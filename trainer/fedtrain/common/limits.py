@@ -47,7 +47,7 @@ def _read_cpu_limit(cgroup: Path) -> int | None:
         try:
             text = " ".join((cgroup / name).read_text() for name in names)
             quota, period = map(int, text.split())
-        except (OSError, ValueError):  # There are no such files, or the quota is "max".
+        except OSError, ValueError:  # There are no such files, or the quota is "max".
             continue
         if quota > 0:
             return max(1, quota // period)

@@ -23,7 +23,7 @@ def find_mount(folder: Path) -> Mount:
     device = folder.stat().st_dev
     try:
         table = MOUNT_TABLE.read_text(errors="replace")
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         return Mount()
     for fields in map(str.split, table.splitlines()):
         if fields[2:3] == [f"{os.major(device)}:{os.minor(device)}"]:

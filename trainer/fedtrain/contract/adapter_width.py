@@ -18,6 +18,6 @@ def report_width(folder: Path) -> dict[str, int]:
     try:
         tensors = json.loads((folder / SCHEMA_FILE).read_bytes())["tensors"]
         inputs = [int(one["shape"][1]) for one in tensors if ".lora_A." in one["name"]]
-    except (OSError, ValueError, TypeError, LookupError, OverflowError, RecursionError):
+    except OSError, ValueError, TypeError, LookupError, OverflowError, RecursionError:
         return {}
     return {"width": statistics.median_low(inputs)} if inputs else {}

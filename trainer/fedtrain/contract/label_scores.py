@@ -83,7 +83,7 @@ class LabelTable:
                 kind=kind,
             )
             total, untested = (parse_whole_count("a total", n) for n in (total, untested))
-        except (ValueError, TypeError, RecursionError, zlib.error):
+        except ValueError, TypeError, RecursionError, zlib.error:
             return None
         fits = len(counts.labels) <= LABEL_ROWS_LIMIT
         return cls(counts=counts, total=total, untested=untested) if fits else None

@@ -101,7 +101,7 @@ class Patch:
         """Parse patch.json. Raises ValueError if `text` is not a valid descriptor."""
         try:
             document = json.loads(text)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise ValueError("the descriptor is not JSON") from None
         return cls.from_dict(document)
 
@@ -125,7 +125,7 @@ def _read_patch(root: Path, number: int, n: int) -> Patch | None:
     try:
         patch = Patch.from_json((folder / PATCH_DESCRIPTOR).read_text(encoding="utf-8"))
         sizes = {name: (folder / name).stat().st_size for name in patch.files}
-    except (FileNotFoundError, NotADirectoryError, ValueError):
+    except FileNotFoundError, NotADirectoryError, ValueError:
         return None  # the patch was pruned or is damaged, so sites take the whole model
     return patch if (patch.round, patch.n, patch.files) == (number, n, sizes) else None
 

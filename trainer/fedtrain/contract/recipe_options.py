@@ -110,7 +110,7 @@ class RecipeOption:
     def _parse(self, text: str) -> Any:
         try:
             part = json.loads(text)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             part = None
         entries = None
         if self.kind == "list" and isinstance(part, list):

@@ -213,7 +213,7 @@ class Message:
             # Half a surrogate pair cannot be encoded as UTF-8, so `encode` writes a question mark.
             whole = json.dumps(json.loads(text), ensure_ascii=False)
             document = json.loads(whole.encode("utf-8", "replace"))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return None
         if not isinstance(document, dict) or not isinstance(document.get("reason"), str):
             return None

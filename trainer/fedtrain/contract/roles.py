@@ -24,7 +24,7 @@ class Role(enum.StrEnum):
     OUTPUT = "output"
 
     @property
-    def traits(self) -> "RoleTraits":
+    def traits(self) -> RoleTraits:
         return ROLE_TRAITS[self]
 
 

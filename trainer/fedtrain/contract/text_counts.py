@@ -68,14 +68,17 @@ class TextCounts:
             raise ValueError("correct and rouge must be between 0 and records")
         if self.loss is not None and not _is_within(self.loss, COUNT_LIMIT):
             raise ValueError("loss must be between 0 and 2**53")
-        if any(map(operator.gt, self.matching, map(min, self.predicted, self.expected))):
+        most = map(min, self.predicted, self.expected, strict=True)
+        if any(map(operator.gt, self.matching, most, strict=True)):
             raise ValueError("matching must not be more than predicted or expected")
 
     def __add__(self, other: Self) -> Self:
         """The counts for the records of both."""
         sums = {name: getattr(self, name) + getattr(other, name) for name in _TOTALS}
         for name in ("rouge", *_NGRAMS):
-            sums[name] = list(map(operator.add, getattr(self, name), getattr(other, name)))
+            sums[name] = list(
+                map(operator.add, getattr(self, name), getattr(other, name), strict=True)
+            )
         loss = None if self.loss is None or other.loss is None else self.loss + other.loss
         return type(self)(loss=loss, **sums)
 

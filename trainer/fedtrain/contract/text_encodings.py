@@ -43,6 +43,6 @@ def normalize_encoding(name: str) -> str:
     }
     try:
         return known[codecs.lookup(name).name]
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         cause = f"{name!r} is not a supported text encoding; use one of {', '.join(TEXT_ENCODINGS)}"
         raise ValueError(cause) from None

@@ -5,13 +5,11 @@ whether its sender has failed, and if so the others receive its error instead of
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import FedtrainError
 from fedtrain.log import log
-
-T = TypeVar("T")
 
 
 class SyncedRanks:
@@ -31,7 +29,7 @@ class SyncedRanks:
         """Like `Ranks.broadcast`, but raises the error of any rank that failed."""
         return self.gather(value if self.rank == 0 else None)[0]
 
-    def on_all_ranks(self, act: Callable[[], T]) -> T:
+    def on_all_ranks[T](self, act: Callable[[], T]) -> T:
         """Run `act` on every rank. If one rank fails, all ranks raise the same error."""
         own: FedtrainError | None = None
         try:
@@ -46,7 +44,7 @@ class SyncedRanks:
             raise failure.error from None
         return result
 
-    def on_rank_zero(self, act: Callable[[], T]) -> T:
+    def on_rank_zero[T](self, act: Callable[[], T]) -> T:
         """Run `act` on rank 0, and return its result or raise its error on all ranks."""
         own: FedtrainError | None = None
         try:

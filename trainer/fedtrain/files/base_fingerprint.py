@@ -44,7 +44,7 @@ class Sketch:
     norm: float
     sums: tuple[float, ...]
 
-    def matches(self, other: "Sketch") -> bool:
+    def matches(self, other: Sketch) -> bool:
         """Whether both tensors can be the same weights, loaded in different precisions."""
         tolerance = QUANTIZATION if self.quantized or other.quantized else ROUNDING
         allowed = tolerance * max(self.norm, other.norm) + _UNDERFLOW * math.sqrt(_SAMPLES)

@@ -77,7 +77,7 @@ def _read_listing(schema_text: str | None, digest: str) -> Files | None:
     try:
         listing = json.loads(schema_text or "{}")[KEY]
         return _select_usual(listing["files"]) if listing["digest"] == digest else None
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         return None  # The message then says that there is no list.
 
 

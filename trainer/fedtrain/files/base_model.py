@@ -218,7 +218,7 @@ def _read_cache(scratch: Path) -> _Hashes:
     try:
         document = json.loads((scratch / CACHE_FILE).read_text(encoding="utf-8"))
         return {name: ([int(n) for n in key], str(sha)) for name, (key, sha) in document.items()}
-    except (OSError, ValueError, TypeError, AttributeError):
+    except OSError, ValueError, TypeError, AttributeError:
         return {}  # without a valid cache, `compute_digest` hashes the files again
 
 

@@ -42,5 +42,5 @@ def _list_shards(path: Path) -> list[Path]:
     try:
         names = set(json.loads(path.read_bytes())["weight_map"].values())
         return [path.parent / name for name in sorted(names)]
-    except (OSError, ValueError, KeyError, TypeError, AttributeError):
+    except OSError, ValueError, KeyError, TypeError, AttributeError:
         return []  # Whoever loads the model reports what is wrong with its index.

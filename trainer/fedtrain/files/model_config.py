@@ -103,7 +103,7 @@ def read_from_checkpoint(checkpoint: Path) -> dict[str, str]:
             # Following the Hugging Face cache's links is safe: the volume's owner chose the path.
             text = read_text(path.resolve(), MAX_BYTES)
             check({**files, name: text})
-        except (ValueError, TensorFileError):  # leave out files that are too long or not text
+        except ValueError, TensorFileError:  # leave out files that are too long or not text
             continue
         files[name] = text
     return files

@@ -102,7 +102,7 @@ def _rewrite_tokenizer_config(config: dict[str, Any], tokenizer: dict[str, Any])
         del config["add_prefix_space"]
     try:
         return _read_tokenizer(tokenizer, config) | config
-    except (KeyError, TypeError, AttributeError):  # A script may publish any text under this name.
+    except KeyError, TypeError, AttributeError:  # A script may publish any text under this name.
         return config
 
 

@@ -44,7 +44,7 @@ def _describe(folder: Path) -> tuple[object, object]:
     """All that decides how the tokenizer in `folder` encodes and decodes, and its chat template."""
     try:
         tokenizer: Any = AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
-    except (ValueError, ImportError):  # It needs the model's own code, or another library.
+    except ValueError, ImportError:  # It needs the model's own code, or another library.
         tokenizer = None
     if not hasattr(tokenizer, "backend_tokenizer"):
         return folder, None  # What cannot be compared counts as different.

@@ -215,7 +215,7 @@ def _find_weights(name: str, revision: str | None) -> Path | None:
     try:
         folder = Path(name) if os.path.isdir(name) else hub_download.fetch_unchecked(name, revision)
         open_model(folder, links=True).close()
-    except (hub_download.FetchError, TensorFileError):
+    except hub_download.FetchError, TensorFileError:
         return None
     return folder
 

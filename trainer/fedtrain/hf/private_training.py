@@ -119,7 +119,7 @@ def _read_patients(data: Any, patients: Patients) -> list[Any] | None:
     else:
         try:
             ids = [data[index][patients] for index in range(len(data))]
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             raise _missing_column(patients) from None
     return [each.tolist() if hasattr(each, "tolist") else each for each in ids]
 
@@ -129,7 +129,7 @@ def _missing_column(name: str) -> ContractError:
     return ContractError("BadPatients", f"{message}; keep it when you prepare the data")
 
 
-def _build_loader(trainer: Trainer, data: Any) -> "DataLoader[Any]":
+def _build_loader(trainer: Trainer, data: Any) -> DataLoader[Any]:
     """A loader that collates as the Trainer's does; `rnd.private` replaces its sampler."""
     args, collator = trainer.args, trainer.data_collator
     if hasattr(data, "column_names"):

@@ -214,7 +214,7 @@ class Hub:
                 await self._serve_participant(messages, peer)
             else:
                 await self._serve_operator(messages, peer)
-        except (EOFError, ConnectionError):  # a pod that exits with unread messages resets it
+        except EOFError, ConnectionError:  # a pod that exits with unread messages resets it
             has_left = peer is not None and self._should_stop(peer)
         except (OSError, ValueError, KeyError, TypeError) as error:
             who = "an unknown caller" if peer is None else peer.participant or "the operator"

@@ -139,7 +139,7 @@ def _accept_roster(options: argparse.Namespace, ask: Callable[[str], str]) -> No
         try:
             _discard_input()
             answer = ask(question)
-        except (EOFError, termios.error):
+        except EOFError, termios.error:
             raise KeysError("got no answer; run this in a terminal or pass --fingerprint") from None
         if answer.strip().lower() not in ("yes", "y"):
             raise KeysError("you did not accept the roster, so nothing was written")

@@ -68,7 +68,7 @@ class PublicKey:
         try:
             raw = base64.b64decode(signature, validate=True)
             Ed25519PublicKey.from_public_bytes(self.data[:32]).verify(raw, statement)
-        except (InvalidSignature, ValueError):
+        except InvalidSignature, ValueError:
             return False
         return True
 

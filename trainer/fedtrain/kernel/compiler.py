@@ -14,7 +14,7 @@ from pathlib import Path
 
 SOURCE = Path(__file__).with_name("kernel.c")
 LIBRARY = Path(__file__).with_name("libkernel.so")
-FLAGS = ("-std=c11", "-O3", "-ffp-contract=off", "-fPIC", "-shared")
+FLAGS = ("-std=c23", "-O3", "-ffp-contract=off", "-fPIC", "-shared")
 
 
 def compile_library(library: Path = LIBRARY, check: Callable[[Path], object] | None = None) -> None:

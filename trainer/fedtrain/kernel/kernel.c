@@ -2,7 +2,7 @@
  * needs two passes over the sum for each fp32 value and three for bf16, and gives the same bits.
  * Values are added elementwise, in order, and each product is rounded before it is added: compile
  * with -ffp-contract=off. compiler.py does so, and library.py tests each library that it loads. The
- * code is C11 with vectors of gcc and clang. On x86-64, functions exist for several widths. */
+ * code is C23 with vectors of gcc and clang. On x86-64, functions exist for several widths. */
 
 #include <stddef.h>
 #include <stdint.h>
@@ -26,7 +26,7 @@
 #define LINE 64
 
 /* library.py expects this version; it changes with the functions and their arguments. */
-int fedtrain_kernel_version(void) { return 3; }
+int fedtrain_kernel_version() { return 3; }
 
 static inline float of_bf16(uint16_t bits) {
     uint32_t word = (uint32_t)bits << 16;

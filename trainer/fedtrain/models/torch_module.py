@@ -133,7 +133,7 @@ class ModuleWeights:
 
     def proximal(
         self, mu: float, names: Collection[str] | None = None, around: Weights | None = None
-    ) -> "TensorProximal":
+    ) -> TensorProximal:
         wanted = [
             (spec.name, tensor)
             for spec in self.schema.tensors
@@ -153,7 +153,7 @@ class ModuleWeights:
             part.reshard()
 
     def correction(
-        self, strategy: str, proximal: "TensorProximal", drift: Iterable[tuple[str, Tiles]]
+        self, strategy: str, proximal: TensorProximal, drift: Iterable[tuple[str, Tiles]]
     ) -> TensorCorrection:
         tensors = [self._tensor(name) for name in self._slots]
         parameters = [tensor for tensor in tensors if tensor.requires_grad]

@@ -88,7 +88,7 @@ class Weights(Protocol):
         """
 
     def proximal(
-        self, mu: float, names: Collection[str] | None = None, around: "Weights | None" = None
+        self, mu: float, names: Collection[str] | None = None, around: Weights | None = None
     ) -> Proximal:
         """FedProx's term, which pulls this model towards the global model w_t.
 

@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from fedtrain.checkpoint.round_state import RoundState, SavedTensors
 from fedtrain.contract import ParticipantTask
@@ -26,13 +26,11 @@ LAYERS_FILE = "layers.safetensors"
 PERSONAL_FILE = "personal.safetensors"
 MODEL_FILE = "model.safetensors"
 
-T = TypeVar("T")
-
 
 class OnRankZero(Protocol):
     """The type of `SyncedRanks.on_rank_zero`."""
 
-    def __call__(self, act: Callable[[], T], /) -> T: ...
+    def __call__[T](self, act: Callable[[], T], /) -> T: ...
 
 
 class LocalTensors:

@@ -56,7 +56,7 @@ class InitialState:
             or (isinstance(one, LRScheduler) and id(getattr(one, "optimizer", None)) in ours)
         ]
 
-    def forget_records(self, frozen: "FrozenBase | None") -> None:
+    def forget_records(self, frozen: FrozenBase | None) -> None:
         """Undo what earlier tasks have left in the layers; call it before each task with a budget.
 
         Collective. Raises ContractError (TrainedOutsideAdapter) if an evaluation has changed the

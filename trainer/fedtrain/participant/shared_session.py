@@ -38,7 +38,7 @@ class SharedNoiseSession(Session):
         rnd = self._create_round(submit, self.weights.proximal(0), Correction())
         yield from self._run_round(rnd)
 
-    def _submit_sums(self, shared: "SharedRound", result: Submission | FedtrainError) -> None:
+    def _submit_sums(self, shared: SharedRound, result: Submission | FedtrainError) -> None:
         """Publish the sums of the step, which was charged before it ran; collective."""
         self._check_private_round(self._gather_submission(result), shared)
         epsilon, sums = shared.spend(), shared.take_sums()

@@ -105,7 +105,7 @@ def _to_float(value: Any) -> float | None:
     try:
         # torch warns if a tensor with a gradient is converted to a number.
         return float(value.detach() if hasattr(value, "detach") else value)
-    except (TypeError, ValueError, OverflowError, RuntimeError):
+    except TypeError, ValueError, OverflowError, RuntimeError:
         return None
 
 

@@ -21,7 +21,7 @@ def find_reader(recipe: str) -> type[Reader[Any, Any]]:
     return reader
 
 
-def find_recipe(recipe: str) -> "type[Recipe[Any]]":
+def find_recipe(recipe: str) -> type[Recipe[Any]]:
     kind: type[Recipe[Any]] = _import_part(recipe, "recipe").RECIPE
     return kind
 
@@ -34,7 +34,7 @@ def choose_reader(settings: Settings) -> type[Reader[Any, Any]]:
     return reader
 
 
-def choose_recipe(kind: "type[Recipe[Any]]", settings: Settings) -> "type[Recipe[Any]]":
+def choose_recipe(kind: type[Recipe[Any]], settings: Settings) -> type[Recipe[Any]]:
     """The class that trains with these settings, which is `kind` unless they need a variant."""
     if _has_variants(settings.recipe):
         kind = _import_part(settings.recipe, "variants").choose_recipe(kind, settings)

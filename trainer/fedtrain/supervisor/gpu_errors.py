@@ -12,22 +12,16 @@ GPUS_MISSING = "GPUsMissing"
 OUT_OF_GPU_MEMORY = "OutOfGpuMemory"
 NCCL_FAILED = "NCCLFailed"
 
-_FOR_CUDA_12 = "torch 2.14 for CUDA 12.6 (see docs/tutorial/install.md)"
-"""Later versions have no build for CUDA 12, and so none for a V100 or an older card."""
-
 NO_DRIVER = (
     "torch finds no NVIDIA driver; request a GPU in trainer.resources.limits, on k3s or RKE2 set "
     "trainer.runtimeClassName: nvidia, check that the node mounts libcuda.so.1 into a folder of "
     "LD_LIBRARY_PATH, and for AMD GPUs use torch for ROCm"
 )
-OLD_DRIVER = (
-    "the NVIDIA driver is too old for this torch; upgrade it (CUDA 13 needs 580 or later), or "
-    f"use {_FOR_CUDA_12}"
-)
+OLD_DRIVER = "the NVIDIA driver is too old for this torch; upgrade it (CUDA 13 needs 580 or later)"
 CPU_BUILD = "this torch was built without GPU support; use an image with torch for CUDA or ROCm"
 NO_KERNELS = (
-    "this torch has no code for the GPU; select nodes with another GPU, or use another build, "
-    f"which for a V100 or an older card is {_FOR_CUDA_12}"
+    "this torch has no code for the GPU; select nodes with another GPU, or use another build "
+    "(CUDA 13 needs a card newer than the V100)"
 )
 TOO_FEW = (
     "each rank needs a GPU of its own; lower trainer.processesPerNode (to 1 for a time-sliced "
@@ -131,7 +125,7 @@ def add_nccl_detail(error: str) -> str:
         return error
     try:
         get_last_error = ctypes.CDLL("libnccl.so.2", os.RTLD_NOLOAD).ncclGetLastError
-    except (OSError, AttributeError):  # this torch has NCCL built in, or uses AMD's RCCL
+    except OSError, AttributeError:  # this torch has NCCL built in, or uses AMD's RCCL
         return error
     get_last_error.restype = ctypes.c_char_p
     return f"{error}\nNCCL Last Error: {get_last_error(None).decode(errors='replace')}"

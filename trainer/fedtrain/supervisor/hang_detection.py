@@ -47,7 +47,7 @@ class HangWatchdog:
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._watch, daemon=True)
 
-    def __enter__(self) -> "HangWatchdog":
+    def __enter__(self) -> HangWatchdog:
         if self._timeout is not None and self._prefix is not None:
             self._thread.start()
         return self

@@ -246,7 +246,7 @@ class Verdict:
     is_interrupted: bool = False
 
     @classmethod
-    def failure(cls, code: Exit, reason: str, message: str, *, linger: bool = False) -> "Verdict":
+    def failure(cls, code: Exit, reason: str, message: str, *, linger: bool = False) -> Verdict:
         return cls(exit=code, message=Message(reason=reason, message=message), linger=linger)
 
 

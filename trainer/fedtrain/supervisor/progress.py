@@ -232,7 +232,7 @@ def read_progress(prefix: Path, first: ParticipantTask) -> tuple[ParticipantTask
         task = decode_task(prefix.with_name(_TASK_FILE).read_text())
         if not isinstance(task, ParticipantTask):
             raise ValueError("the task is not a participant's")
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         # The script has not reached `rounds`, or it has a fedtrain that notes no progress.
         stage = Stage.RUNNING if beats else Stage.LOADING
         return first, ProgressRecord(uid=first.uid, task=task_id(first), stage=stage)

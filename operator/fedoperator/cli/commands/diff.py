@@ -166,7 +166,7 @@ def _load_side(given: str, options: argparse.Namespace) -> Side:
 def _is_file(given: str) -> bool:
     try:
         return given == "-" or Path(given).is_file() or given.endswith((".yaml", ".yml", ".json"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -297,7 +297,7 @@ def model_folder(given: Path) -> Path:
     folder = last_model(given)
     try:
         there = (folder / MANIFEST_FILE).exists()
-    except (OSError, ValueError):  # `given` is not a possible file name
+    except OSError, ValueError:  # `given` is not a possible file name
         there = False
     if not there:
         how = "pass a model directory (global/ROUND/N), a downloaded model, or a run directory"

@@ -134,7 +134,7 @@ class Running:
     data: str
     sent: str
     round: int | None = None
-    activity: "LogLine | None" = None
+    activity: LogLine | None = None
     progress: SiteActivity | None = None
     is_suspended: bool = False
     is_unsaved: bool = False

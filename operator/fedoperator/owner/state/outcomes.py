@@ -54,7 +54,7 @@ def _read_result(root: Path, path: Path, namespace: str | None) -> Outcome:
     try:
         result = final_models.read_result(path)
         code = card_code.choose_code(path, opened_at=folder)
-    except (UsageError, OSError):
+    except UsageError, OSError:
         problem = f"The description of the model in {locate(path)} cannot be read."
         return Outcome(name=escape.line(path.name), uid=path.name[-8:], scores={}, problem=problem)
     goal = result.criterion

@@ -142,7 +142,7 @@ class ClusterReader:
         folders = [*_FOLDERS, *([files.FOLDER] if is_live else [])]
         try:
             claim_reader.copy_site(self._server.fork(), folders, root, self._image)
-        except (UsageError, OSError):
+        except UsageError, OSError:
             shutil.rmtree(root)
             raise
         return _Copy(Records(root), checks, now)

@@ -4,7 +4,6 @@ Its tasks share one budget for messages and one for metrics; the receipts keep a
 """
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import FineTuneStatus, TaskStatus
@@ -12,7 +11,6 @@ from fedoperator.api.training import TrainingSpec
 from fedtrain import contract
 from fedtrain.contract import Role
 
-T = TypeVar("T")
 TEXT_BUDGET = 240_000
 """Characters for the messages of all tasks together, and again for their last failures."""
 
@@ -77,7 +75,7 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
     return rnd.replace(status=status)
 
 
-def select_metrics(spec: TrainingSpec, metrics: Mapping[str, T], limit: int) -> dict[str, T]:
+def select_metrics[T](spec: TrainingSpec, metrics: Mapping[str, T], limit: int) -> dict[str, T]:
     """At most `limit` metrics, preferring those of stop and keep, then chrF, accuracy and loss."""
     if len(metrics) <= limit:
         return dict(metrics)

@@ -6,15 +6,12 @@ The run writes the specs of the invited sites. The gateway writes what a cluster
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TypeVar
 
 from pydantic import TypeAdapter
 
 from fedoperator.api.site import KeyProposal, SiteSpec
 from fedoperator.common.errors import UsageError
 from fedtrain.common.atomic import replace_file
-
-T = TypeVar("T")
 
 INVITED_FILE, PROPOSALS_FILE = "invited-sites.json", "proposed-keys.json"
 _SPECS, _PROPOSALS = TypeAdapter(dict[str, SiteSpec]), TypeAdapter(dict[str, KeyProposal])
@@ -43,7 +40,7 @@ def add_proposal(out: Path, site: str, proposal: KeyProposal) -> None:
     replace_file(out / PROPOSALS_FILE, text, durable=True)
 
 
-def _read(path: Path, kind: TypeAdapter[dict[str, T]]) -> dict[str, T]:
+def _read[T](path: Path, kind: TypeAdapter[dict[str, T]]) -> dict[str, T]:
     """Raises UsageError."""
     try:
         return kind.validate_json(path.read_bytes())

@@ -52,7 +52,7 @@ def read_status(name: str, run_dir: RunDir) -> WorkloadStatus | None:
             at_site=True,
         )
         return with_progress(offered, run_dir)
-    except (OSError, ValueError, KeyError, TypeError, InvalidOffer):
+    except OSError, ValueError, KeyError, TypeError, InvalidOffer:
         return None
 
 

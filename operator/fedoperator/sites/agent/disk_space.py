@@ -36,7 +36,7 @@ def find_shortage(folder: RunDir, offer: Offer) -> Problem | None:
     try:
         text = nofollow.read_text(folder.exchange, model / contract.SCHEMA_FILE, _SCHEMA_LIMIT)
         needed = estimate_update(json.loads(text), offer.task)
-    except (OSError, ValueError, KeyError, TypeError, OverflowError, RecursionError):
+    except OSError, ValueError, KeyError, TypeError, OverflowError, RecursionError:
         return None  # the script reports a damaged model or task, with a better reason
     if needed <= shutil.disk_usage(folder.exchange).free:
         return None

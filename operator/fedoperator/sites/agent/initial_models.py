@@ -78,7 +78,7 @@ def _read_manifest(folder: RunDir, model: Path) -> str:
     """The text of a manifest, or "" for a folder that is not a whole model."""
     try:
         return nofollow.read_text(folder.exchange, model / MANIFEST_FILE, RECEIPT_LIMIT)
-    except (FileNotFoundError, nofollow.NotRegular, ValueError):
+    except FileNotFoundError, nofollow.NotRegular, ValueError:
         return ""
 
 

@@ -43,7 +43,7 @@ def read_record(agent: Agent, offer: Offer, *, for_owner: bool) -> ProgressRecor
     path = storage.progress_path(folder, offer, for_owner=for_owner)
     try:
         record = ProgressRecord.from_json(nofollow.read_text(folder.root, path, PROGRESS_LIMIT))
-    except (OSError, ValueError):  # an older image writes none, and a script may spoil it
+    except OSError, ValueError:  # an older image writes none, and a script may spoil it
         return None
     if record.task != task_id(offer.task):
         return None

@@ -10,7 +10,7 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.sites.agent.model_plan import ModelPlan, Way
 from fedoperator.sites.agent.models import base_models, catch_up, patches, unfinished_downloads
 from fedoperator.sites.agent.models.download import fetch_model
-from fedoperator.sites.agent.request_errors import T, track_request
+from fedoperator.sites.agent.request_errors import track_request
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_title
 from fedoperator.sites.agent.transport.client import GatewayClient
@@ -103,7 +103,7 @@ class ModelActions:
         doing = f"downloading {what} ({format_bytes(sum(files.values()))})"
         self._start(name, doing, fetch, on_fetched)
 
-    def _start(
+    def _start[T](
         self, name: str, doing: str, run: Callable[[GatewayClient], T], then: Callable[[T], None]
     ) -> None:
         if self.agent.requests.can_start(name):

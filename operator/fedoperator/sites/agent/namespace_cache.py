@@ -11,7 +11,7 @@ import time
 from collections import deque
 from collections.abc import Coroutine
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from fedoperator.api import GROUP, VERSION
 from fedoperator.api import allowlist as allowlist_api
@@ -25,8 +25,6 @@ from fedoperator.resources.metadata import Object
 
 RESYNC_PERIOD = 30.0
 """Seconds between lists without an event; no Job event tells why a pod is waiting."""
-
-T = TypeVar("T")
 
 
 class NamespaceCache:
@@ -60,7 +58,7 @@ class NamespaceCache:
         informer = Informer(config, self._loop, self.name, watches)
         return AsyncKubeClient(ApiSession(config)), informer
 
-    def call(self, request: Coroutine[Any, Any, T], *, is_write: bool = False) -> T:
+    def call[T](self, request: Coroutine[Any, Any, T], *, is_write: bool = False) -> T:
         """Run a request of `cluster` and wait for it. After a write, `refresh` lists again, unless
         the request returns a consent, which the caller must then put into `consents`."""
         written: object = None
@@ -73,7 +71,7 @@ class NamespaceCache:
                 self._has_changed.set()
         return result
 
-    def submit(self, request: Coroutine[Any, Any, T]) -> Future[T]:
+    def submit[T](self, request: Coroutine[Any, Any, T]) -> Future[T]:
         """Run a coroutine in the event loop of `cluster`, without waiting for it."""
         return asyncio.run_coroutine_threadsafe(request, self._loop)
 

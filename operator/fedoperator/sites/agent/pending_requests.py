@@ -3,9 +3,8 @@
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 _Pending = tuple[Future[Any], Callable[[Any], object], Callable[[BaseException], None]]
 
 
@@ -25,7 +24,7 @@ class PendingRequests:
         """Whether a request named `name` is running, or its result has not been handled yet."""
         return name in self._pending
 
-    def add(
+    def add[T](
         self,
         name: str,
         future: Future[T],

@@ -4,7 +4,6 @@ import functools
 from collections.abc import Callable
 from concurrent.futures import Future
 from http import HTTPStatus
-from typing import TypeVar
 
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.steps import JOB_REFUSED
@@ -18,10 +17,8 @@ GATEWAY, REPORTS = "gateway", "reports"
 """Terminal topics for the list of offers, which also names its request, and for reports."""
 _RETRYING = f"retrying at least every {MAX_POLL_DELAY:g} s"
 
-T = TypeVar("T")
 
-
-def track_request(
+def track_request[T](
     agent: Agent, name: str, future: Future[T], then: Callable[[T], object], transfer_of: str = ""
 ) -> None:
     """Handle a request's outcome in a later poll. For a transfer, pass the offer's id."""

@@ -3,7 +3,7 @@
 import threading
 from collections.abc import Callable, Container
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from fedoperator.protocol.offers import InvalidOffer
 from fedoperator.rounds.observed import Problem
@@ -15,8 +15,6 @@ from fedoperator.sites.records import nofollow
 MAX_CONCURRENT_TRANSFERS = 4
 """Maximum number of models and outputs that the agent transfers at the same time; others wait."""
 
-T = TypeVar("T")
-
 
 class Transfers:
     """The running transfer of each task, in a thread of the client."""
@@ -26,7 +24,7 @@ class Transfers:
         self._slots = threading.BoundedSemaphore(MAX_CONCURRENT_TRANSFERS)
         self._running: dict[str, tuple[GatewayClient, Future[Any]]] = {}
 
-    def start(
+    def start[T](
         self, offer_id: str, transfer: Callable[[GatewayClient], T], *, is_upload: bool = False
     ) -> Future[T]:
         """Run a transfer with a client of its own, whose failures delay no other request."""

@@ -134,7 +134,7 @@ def _stat_files(out: Path) -> dict[str, tuple[int, int]]:
     for path in (str(out / INVITED_FILE), str(out / KEYS_FILE), *offers):
         try:
             status = os.stat(path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             continue
         stats[path] = status.st_ino, status.st_mtime_ns
     return stats

@@ -119,7 +119,7 @@ class NoticeBoard:
         try:
             modified_at = (root / final.folder / MANIFEST_FILE).stat().st_mtime_ns
             model, result, contributors = _read_result(root, final, modified_at)
-        except (OSError, ValueError, KeyError):  # this must not keep the site from its other work
+        except OSError, ValueError, KeyError:  # this must not keep the site from its other work
             return replace(notice, withheld=notices.MODEL_MISSING), None
         if contributors.isdisjoint(notice.participants):
             return replace(notice, withheld=notices.NO_CONTRIBUTION), None

@@ -5,14 +5,12 @@ import json
 import os
 from collections.abc import Callable
 from io import FileIO
-from typing import Any, TypeVar
+from typing import Any
 
 from aiohttp import web
 
 from fedoperator.protocol.chunks import Chunk, crc32
 from fedoperator.sites.gateway.errors import RequestError
-
-T = TypeVar("T")
 
 BATCH_BYTES = 256 * 1024
 """Bytes buffered per request before writing; 1,000 sites may be uploading at once."""
@@ -32,7 +30,7 @@ async def read_text(request: web.Request) -> str:
         raise _timeout_error() from error
 
 
-async def read_message(request: web.Request, parse: Callable[[Any], T], reason: str) -> T:
+async def read_message[T](request: web.Request, parse: Callable[[Any], T], reason: str) -> T:
     """The message in a request's body. Raises RequestError, with `reason` if it is invalid."""
     try:
         return parse(json.loads(await read_text(request)))

@@ -29,6 +29,6 @@ def read(folder: RunDir) -> dict[str, SiteActivity]:
     """The activities by the names of their consents, if the agent is running."""
     try:
         found = _BY_CONSENT.validate_json((folder.root / FILE).read_bytes())
-    except (OSError, ValueError):  # nothing runs, or another version has written the file
+    except OSError, ValueError:  # nothing runs, or another version has written the file
         return {}
     return found if folder.is_locked else {}

@@ -40,6 +40,6 @@ def list_cached(folder: RunDir) -> Iterator[CachedModel]:
     for path in sorted((folder.root / FOLDER).glob("[0-9a-f]" * 64)):
         try:
             source = HubBaseModel.model_validate_json((path / SOURCE_FILE).read_bytes())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             source = None
         yield CachedModel(path=path, source=source)

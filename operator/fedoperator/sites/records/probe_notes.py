@@ -20,7 +20,7 @@ def read(root: Path, offer: Offer) -> list[Blocker]:
     """The note for a request or its probe. Raises OSError."""
     try:
         return _BLOCKERS.validate_json(_locate(root, offer).read_bytes())
-    except (FileNotFoundError, pydantic.ValidationError):  # the next probe writes it again
+    except FileNotFoundError, pydantic.ValidationError:  # the next probe writes it again
         return []
 
 

@@ -74,7 +74,7 @@ class Forgery:
         said: dict[str, Any] = {"size": os.lstat(self.update).st_size}
         try:
             said["digest"] = naive.digest(naive.tensors(naive.regular(self.update)))
-        except (naive.Unsound, ValueError):
+        except naive.Unsound, ValueError:
             said["digest"] = "sha256:" + "0" * 64
         self.say(**said)
 

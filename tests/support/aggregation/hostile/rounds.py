@@ -144,7 +144,7 @@ class Attack:
         root: Path,
         rotation: int = 0,
         codec: Document | None = None,
-    ) -> "Attack":
+    ) -> Attack:
         """A round with one hostile participant for each hostile update in `cases`. rotation:
         decides whether a single hostile participant's name sorts before, among or after the honest
         participants' names.

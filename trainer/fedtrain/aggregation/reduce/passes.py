@@ -7,7 +7,6 @@ import threading
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Generic, TypeVar
 
 import numpy as np
 
@@ -16,10 +15,8 @@ from fedtrain.aggregation.reduce.update_reader import BufferPool, Update
 from fedtrain.aggregation.shard_report import PassReport
 from fedtrain.aggregation.work_units import EncodedTensor, Unit, split_units
 
-J = TypeVar("J")
 
-
-class Pass(ABC, Generic[J]):
+class Pass[J](ABC):
     """A multithreaded pass over `updates`, the accepted updates in participant order."""
 
     def __init__(self, updates: Sequence[Update], findings: ReportBuilder) -> None:

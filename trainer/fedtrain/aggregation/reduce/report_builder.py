@@ -5,15 +5,12 @@ The order in which threads add their findings does not change the report.
 
 import threading
 from collections.abc import Mapping, Sequence
-from typing import TypeVar
 
 import numpy as np
 
 from fedtrain.aggregation.shard_report import PassReport, Rejection
 from fedtrain.aggregation.work_units import Unit
 from fedtrain.files.layout import Array
-
-T = TypeVar("T")
 
 
 class ReportBuilder:
@@ -136,5 +133,5 @@ def _sum_units(tensors: dict[str, dict[int, Sequence[float]]]) -> dict[str, tupl
     }
 
 
-def _in_order(units: Mapping[int, T]) -> list[T]:
+def _in_order[T](units: Mapping[int, T]) -> list[T]:
     return [units[start] for start in sorted(units)]

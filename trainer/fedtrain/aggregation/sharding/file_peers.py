@@ -231,7 +231,7 @@ def _read_report(path: Path) -> PassReport | None:
     """The report in the file `path`, or None if the file is missing or incomplete."""
     try:
         checksum, _, text = path.read_text(encoding="utf-8").partition("\n")
-    except (FileNotFoundError, UnicodeDecodeError):
+    except FileNotFoundError, UnicodeDecodeError:
         return None
     return PassReport.from_json(text) if checksum == _checksum(text) else None
 

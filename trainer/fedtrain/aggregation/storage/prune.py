@@ -114,7 +114,7 @@ class _Pruner:
         """Count an OSError in the block instead of raising it, and ignore a missing folder."""
         try:
             yield
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return
         except OSError as error:
             self.failures += 1

@@ -66,7 +66,7 @@ def _remove_existing(name: str, parent: int) -> bool:
     try:
         os.unlink(name, dir_fd=parent)
     # If the name is a folder, os.unlink raises EISDIR on Linux, and EPERM on other systems
-    except (IsADirectoryError, PermissionError):
+    except IsADirectoryError, PermissionError:
         try:
             os.rmdir(name, dir_fd=parent)
         except OSError as error:

@@ -199,7 +199,7 @@ def open_folder(root: Path, relative: str) -> int:
     for part in Path(relative).parts:
         try:
             inner = os.open(part, flags, dir_fd=fd)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             raise InvalidUpdate("ReceiptMissing", f"{relative} was not published") from None
         except PermissionError:
             raise InvalidUpdate("FileForbidden", f"no permission to read {relative}") from None

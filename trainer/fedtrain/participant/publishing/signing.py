@@ -22,7 +22,7 @@ def sign_receipt(task: ParticipantTask, receipt: Receipt, schema: Schema) -> Rec
     return identity.sign_receipt(receipt)
 
 
-def load_identity(task: ParticipantTask) -> "ParticipantIdentity | None":
+def load_identity(task: ParticipantTask) -> ParticipantIdentity | None:
     """The keys for a signed update, or None. Raises ContractError unless they fit the roster."""
     if task.roster is None or task.role is not Role.TRAIN:
         return None

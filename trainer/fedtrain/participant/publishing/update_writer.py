@@ -25,7 +25,7 @@ class UpdateWriter:
 
     file: SharedWriter
     codec: codecs.Codec | None
-    seal: "UpdateMasker | None"
+    seal: UpdateMasker | None
     state: RoundStateWriter
 
     def write(self, weights: Weights, base: GlobalModel) -> bool:

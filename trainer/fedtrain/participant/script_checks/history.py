@@ -54,7 +54,7 @@ def read_history(task: ParticipantTask, role: Role) -> History:
         fields = json.loads(file.read_text(encoding="utf-8"))
         fields["trace"] = Trace(**fields["trace"])
         return History(**fields)
-    except (FileNotFoundError, ValueError, TypeError, KeyError):
+    except FileNotFoundError, ValueError, TypeError, KeyError:
         return History()
 
 

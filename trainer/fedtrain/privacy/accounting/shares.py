@@ -74,7 +74,7 @@ def compute_share(budget: BudgetSettings, rate: float, minimum: int, colluders: 
     return Share(noise=noise, rate=float(rate), minimum=minimum, colluders=colluders)
 
 
-def plan_share(task: ParticipantTask, roster: "Roster | None") -> Share:
+def plan_share(task: ParticipantTask, roster: Roster | None) -> Share:
     """The share for a task to train with shared noise, under the participant's own `roster`.
 
     Raises ContractError (BadTask, RosterMismatch) and DataError (BudgetSpent, BudgetUnusable).
@@ -95,7 +95,7 @@ def plan_share(task: ParticipantTask, roster: "Roster | None") -> Share:
     return share
 
 
-def check_roster(task: ParticipantTask, roster: "Roster | None") -> tuple[int, int]:
+def check_roster(task: ParticipantTask, roster: Roster | None) -> tuple[int, int]:
     """The roster's m and c. Raises ContractError (RosterMismatch) unless it allows shared noise."""
     if roster is None or roster.fingerprint != task.roster:
         problem = f"{task.participant} has not accepted the training's roster"

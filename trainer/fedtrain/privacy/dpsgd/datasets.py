@@ -22,7 +22,7 @@ from fedtrain.errors import ContractError
 from fedtrain.privacy.dpsgd import randomness
 
 
-def as_data_loader(data: Any) -> "DataLoader[Any]":
+def as_data_loader(data: Any) -> DataLoader[Any]:
     """A DataLoader for `data`, a dataset or a DataLoader whose sampler is not used.
 
     Raises ContractError if the data have no length.
@@ -34,7 +34,7 @@ def as_data_loader(data: Any) -> "DataLoader[Any]":
     return data if isinstance(data, DataLoader) else DataLoader(data)
 
 
-def clone_loader(source: "DataLoader[Any]", **changes: Any) -> "DataLoader[Any]":
+def clone_loader(source: DataLoader[Any], **changes: Any) -> DataLoader[Any]:
     """A DataLoader with the dataset and the workers of `source`, but another sampler."""
     kept = ["dataset", "collate_fn", "num_workers", "pin_memory", "timeout", "worker_init_fn"]
     kept += ["multiprocessing_context", "prefetch_factor"]
@@ -42,7 +42,7 @@ def clone_loader(source: "DataLoader[Any]", **changes: Any) -> "DataLoader[Any]"
 
 
 def read_each(
-    source: "DataLoader[Any]", reader: "Dataset[Any]", keys: Iterator[Any], *, is_secret: bool
+    source: DataLoader[Any], reader: Dataset[Any], keys: Iterator[Any], *, is_secret: bool
 ) -> Iterable[Any]:
     """Read `reader[key]` for each key, in the workers of `source` if it has any.
 
@@ -74,7 +74,7 @@ def _keep(batch: Any) -> Any:
 class Single(Dataset[Any]):
     """Maps an index to that record, as a batch of one."""
 
-    def __init__(self, source: "DataLoader[Any]") -> None:
+    def __init__(self, source: DataLoader[Any]) -> None:
         self.dataset, self._collate = source.dataset, source.collate_fn
 
     def __getitem__(self, index: int) -> Any:
@@ -100,7 +100,7 @@ class Stack:
         rest = iter(tensors)
         return map_tensors(lambda _: next(rest), self.template)
 
-    def split(self, size: int, device: torch.device) -> Iterator["Stack"]:
+    def split(self, size: int, device: torch.device) -> Iterator[Stack]:
         """Stacks of at most `size` records on `device`."""
         if self.tensors is None:
             yield Stack(map_tensors(lambda tensor: tensor.to(device), self.template), None)
@@ -120,7 +120,7 @@ class Stack:
 class Stacked(Dataset[list[Stack]]):
     """Maps a list of indices to the stacks of those records."""
 
-    def __init__(self, source: "DataLoader[Any]") -> None:
+    def __init__(self, source: DataLoader[Any]) -> None:
         self.dataset, self._collate = source.dataset, source.collate_fn
 
     def __getitem__(self, indices: list[int]) -> list[Stack]:

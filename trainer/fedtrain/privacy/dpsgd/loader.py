@@ -41,7 +41,7 @@ class PrivateLoader:
     """
 
     def __init__(
-        self, source: "DataLoader[Any]", steps: PrivateSteps, rates: ReplayedRates | SteadyRates
+        self, source: DataLoader[Any], steps: PrivateSteps, rates: ReplayedRates | SteadyRates
     ) -> None:
         self._source, self._steps, self._rates = source, steps, rates
         self._started = False

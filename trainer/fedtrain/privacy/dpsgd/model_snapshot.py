@@ -65,7 +65,7 @@ class ModelSnapshot:
             any(self._empty)
             or list(map(type, self._layers)) != self._classes
             or list(map(len, self._views)) != self._lengths
-            or not all(map(is_, chain.from_iterable(self._views), self._items))
+            or not all(map(is_, chain.from_iterable(self._views), self._items, strict=True))
         )
 
     def restore(self, before_replacing: Callable[[], None] = lambda: None) -> None:

@@ -28,7 +28,7 @@ def wrap(
     steps: int | None,
     seed: int,
     ranks: Ranks,
-) -> tuple[Any, Any, "EpochLoader"]:
+) -> tuple[Any, Any, EpochLoader]:
     """(model, optimizer, loader) for the loop of `rnd.private`; batch: records in a step of all
     ranks. With several ranks DDP wraps the model, and each rank gets its own part of the data."""
     source = as_data_loader(data)
@@ -51,7 +51,7 @@ class EpochLoader:
     ends_step = True
     """As in `PrivateLoader`; without a budget, every batch is a whole step."""
 
-    def __init__(self, loader: "DataLoader[Any]", epochs: float, steps: int | None) -> None:
+    def __init__(self, loader: DataLoader[Any], epochs: float, steps: int | None) -> None:
         self._loader = loader
         self._count = steps if steps and len(loader) else math.ceil(epochs * len(loader))
         self._passes = 0

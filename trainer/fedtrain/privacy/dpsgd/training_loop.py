@@ -41,7 +41,7 @@ def check_model(model: Any, optimizer: Any) -> None:
 
 def train(
     model: nn.Module,
-    source: "DataLoader[Any]",
+    source: DataLoader[Any],
     steps: PrivateSteps | PlainSteps,
     *,
     loss: Loss,

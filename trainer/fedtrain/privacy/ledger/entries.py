@@ -18,12 +18,12 @@ class Limit:
         _check_range("epsilon", self.epsilon, 0, math.inf)
         _check_range("delta", self.delta, 0, 1)
 
-    def is_within(self, other: "Limit") -> bool:
+    def is_within(self, other: Limit) -> bool:
         """Whether this limit surely allows no more than `other`. The order of limits cannot tell,
         because a lower epsilon may allow more if its delta is higher."""
         return self.epsilon <= other.epsilon and self.delta <= other.delta
 
-    def tighten(self, other: "Limit") -> "Limit":
+    def tighten(self, other: Limit) -> Limit:
         """The largest limit that is within both."""
         return Limit(epsilon=min(self.epsilon, other.epsilon), delta=min(self.delta, other.delta))
 
@@ -74,7 +74,7 @@ class LedgerLine:
         return self.noise, self.rate, self.charged
 
     @property
-    def key(self) -> "Attempt":
+    def key(self) -> Attempt:
         return Attempt(uid=self.uid, round=self.round, attempt=self.attempt)
 
 

@@ -10,11 +10,9 @@ import secrets
 from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from fedtrain.privacy.ledger.entries import Attempt, LedgerLine, SharedUpdate
-
-Update = TypeVar("Update", LedgerLine, SharedUpdate)
 
 _FIELDS = ("id", "follows", "taken")
 """The fields of an update that are stored in the file of ids."""
@@ -24,7 +22,7 @@ def draw_id() -> str:
     return secrets.token_hex(8)
 
 
-def repeat(update: Update, number: int, attempt: int) -> Update:
+def repeat[Update: (LedgerLine, SharedUpdate)](update: Update, number: int, attempt: int) -> Update:
     """The entry for a whole round `number` of the same training, which has no id yet."""
     return dataclasses.replace(type(update)(**to_released(update)), round=number, attempt=attempt)
 
@@ -35,12 +33,16 @@ def to_released(entry: Any) -> dict[str, Any]:
     return {name: getattr(entry, name) for name in names if name not in _FIELDS}
 
 
-def list_rows(updates: Iterable[Update]) -> list[dict[str, Any]]:
+def list_rows[Update: (LedgerLine, SharedUpdate)](
+    updates: Iterable[Update],
+) -> list[dict[str, Any]]:
     names = ("uid", "round", "attempt", *_FIELDS)
     return [{name: getattr(one, name) for name in names if hasattr(one, name)} for one in updates]
 
 
-def attach(updates: Iterable[Update], rows: Iterable[Mapping[str, Any]]) -> tuple[Update, ...]:
+def attach[Update: (LedgerLine, SharedUpdate)](
+    updates: Iterable[Update], rows: Iterable[Mapping[str, Any]]
+) -> tuple[Update, ...]:
     """The updates with what `list_rows` has stored. Raises ValueError, TypeError and KeyError."""
     left: dict[Attempt, deque[dict[str, Any]]] = defaultdict(deque)
     for row in rows:
@@ -51,7 +53,9 @@ def attach(updates: Iterable[Update], rows: Iterable[Mapping[str, Any]]) -> tupl
     )
 
 
-def merge(known: Sequence[Update], found: Iterable[Update]) -> tuple[Update, ...]:
+def merge[Update: (LedgerLine, SharedUpdate)](
+    known: Sequence[Update], found: Iterable[Update]
+) -> tuple[Update, ...]:
     """`known`, followed by the other draws in `found`. Only equal updates can be the same draw, so
     no choice of ids gives a lower total than having none."""
     merged: list[Update] = list(known)
@@ -74,7 +78,7 @@ def merge(known: Sequence[Update], found: Iterable[Update]) -> tuple[Update, ...
     return tuple(merged)
 
 
-def _combine(known: Update, found: Update) -> Update:
+def _combine[Update: (LedgerLine, SharedUpdate)](known: Update, found: Update) -> Update:
     """One draw from two ledgers. It takes the id, so that it cannot pass for a second draw too."""
     if isinstance(known, LedgerLine) and found.charged > known.charged:
         known = replace(known, taken=found.taken)

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from fedtrain.privacy import accounting
 from fedtrain.privacy.accounting import format_epsilon, totals
@@ -21,8 +21,6 @@ from fedtrain.privacy.ledger.entries import (
     UnboundedTraining,
 )
 from fedtrain.privacy.ledger.errors import BudgetChangedError, BudgetSpentError
-
-T = TypeVar("T")
 
 _FIXED_FIELDS = [
     field.name
@@ -48,10 +46,10 @@ class Ledger:
     counts: tuple[PatientCount, ...] = ()
     unbounded: tuple[UnboundedTraining, ...] = ()
     own_limit: Limit | None = None
-    others: tuple["Ledger", ...] = ()
+    others: tuple[Ledger, ...] = ()
 
     @property
-    def site(self) -> tuple["Ledger", ...]:
+    def site(self) -> tuple[Ledger, ...]:
         """All ledgers that count towards the limit, this one first."""
         return (self, *self.others)
 
@@ -235,7 +233,7 @@ class Ledger:
         entries[uid] = replace(entries.get(uid, UnboundedTraining(uid=uid)), **changes)
         return replace(self, unbounded=tuple(entries.values()))
 
-    def with_charges(self, found: "Ledger") -> Self:
+    def with_charges(self, found: Ledger) -> Self:
         """Return the ledger with what it lacks of the charges in `found`, which are all its entries
         but the owner's: the limit, and the exemptions from it."""
         known = {entry.uid for entry in self.unbounded if entry.training}
@@ -291,6 +289,6 @@ class Ledger:
         return text
 
 
-def unite(known: tuple[T, ...], found: Iterable[T]) -> tuple[T, ...]:
+def unite[T](known: tuple[T, ...], found: Iterable[T]) -> tuple[T, ...]:
     """`known` with what it lacks of `found`. An attempt that ran twice has two equal lines."""
     return (*known, *(Counter(found) - Counter(known)).elements())

@@ -137,7 +137,7 @@ def _number_names(names: Sequence[str]) -> dict[str, str]:
 def _parse_features(metadata: Mapping[bytes, bytes]) -> Mapping[str, object]:
     try:
         features = json.loads(metadata[b"huggingface"])["info"]["features"]
-    except (KeyError, TypeError, ValueError, RecursionError):
+    except KeyError, TypeError, ValueError, RecursionError:
         return {}  # Another program wrote the file, so its numbers have no names.
     return features if isinstance(features, dict) else {}
 

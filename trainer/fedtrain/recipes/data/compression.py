@@ -55,7 +55,7 @@ class _Decompressor(io.RawIOBase):
     def readinto(self, buffer: Any) -> int:
         try:
             data = self._stream.read(len(buffer))
-        except (OSError, EOFError, zlib.error):
+        except OSError, EOFError, zlib.error:
             cause = "the file is cut short, damaged, or not compressed as its extension says"
             raise unreadable_error(Location(self._path.name), cause) from None
         buffer[: len(data)] = data

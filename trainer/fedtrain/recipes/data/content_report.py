@@ -38,7 +38,7 @@ class LabelCounts:
     by_file: dict[str, bool] = field(default_factory=dict)
     unknown: UnknownLabels = field(default_factory=UnknownLabels)
 
-    def merge(self, later: "LabelCounts") -> None:
+    def merge(self, later: LabelCounts) -> None:
         self.used += later.used
         self.skipped |= later.skipped
         self.unknown.merge(later.unknown)

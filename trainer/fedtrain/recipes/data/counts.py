@@ -65,7 +65,7 @@ class Counts:
             self.windowed += 1
             self.windows += len(record.rows)
 
-    def merge(self, later: "Counts") -> None:
+    def merge(self, later: Counts) -> None:
         """Add the counts of the records that come after these."""
         for name, value in vars(later).items():
             if name not in ("source", "files", "first"):

@@ -193,7 +193,7 @@ class Rows:
         )
         try:
             return next(reader)
-        except (csv.Error, MemoryError):
+        except csv.Error, MemoryError:
             return None
 
     def _read_first_lines(self) -> Iterator[tuple[int, str]]:

@@ -4,7 +4,7 @@ import json
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from numpy.typing import NDArray
 
@@ -18,9 +18,6 @@ IGNORED = -100
 
 Tokenizer = Any  # one of Transformers, which this package does not import
 Integers = Sequence[int] | NDArray[Any]
-
-R = TypeVar("R", bound=Reader[Any, Any])
-Example = TypeVar("Example")
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +62,7 @@ class Encoded:
     test_remarks: Sequence[str] = ()
     owner_remarks: Sequence[str] = ()
 
-    def list_windows(self) -> list["Encoded"]:
+    def list_windows(self) -> list[Encoded]:
         """The records to store, which is this one unless it has windows."""
         return [replace(self, rows=[row]) for row in self.rows] if self.is_windowed else [self]
 
@@ -84,7 +81,7 @@ class Encoded:
         return record
 
 
-class Encoder(ABC, Generic[R, Example]):
+class Encoder[R: Reader[Any, Any], Example](ABC):
     """Turns the examples of `reader` into tokens and labels.
 
     Attributes:

@@ -77,7 +77,7 @@ def _sign(status: os.stat_result) -> list[int]:
 def read_notes(notes: Path) -> dict[str, list[Any]]:
     try:
         return {name: list(one) for name, one in json.loads(notes.read_bytes()).items()}
-    except (FileNotFoundError, ValueError, TypeError, AttributeError):  # All are read again.
+    except FileNotFoundError, ValueError, TypeError, AttributeError:  # All are read again.
         return {}
 
 

@@ -43,7 +43,7 @@ def find_layout(
     def decode(at: int) -> tuple[object, int]:
         try:
             return decoder.raw_decode(start, at)
-        except (json.JSONDecodeError, RecursionError, MemoryError):
+        except json.JSONDecodeError, RecursionError, MemoryError:
             return None, len(start)
 
     if not (opening := OBJECT.match(start)):

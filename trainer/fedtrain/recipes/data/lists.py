@@ -27,7 +27,7 @@ def parse_list(cell: str) -> list[object] | None:
         with warnings.catch_warnings(action="ignore"):  # They would quote the cell.
             items = ast.literal_eval(cell)
         found = stringify([list(item) if isinstance(item, tuple) else item for item in items])
-    except (ValueError, SyntaxError, TypeError, AttributeError, RecursionError, MemoryError):
+    except ValueError, SyntaxError, TypeError, AttributeError, RecursionError, MemoryError:
         return None
     return found if isinstance(found, list) else None
 

@@ -246,7 +246,7 @@ def _list_pieces(entry: Path) -> list[Path] | None:
     """The folders that an entry's pieces have once they are done, if anybody has counted them."""
     try:
         count = json.loads((entry / _END_FILE).read_bytes())["pieces"]
-    except (FileNotFoundError, ValueError):  # A power failure may have left it empty.
+    except FileNotFoundError, ValueError:  # A power failure may have left it empty.
         return None
     return [entry / str(number) for number in range(count)]
 

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from fedtrain.errors import DataError
 
@@ -10,8 +9,6 @@ from fedtrain.errors import DataError
 MAX_RECORD_CHARACTERS = 1_000_000
 MAX_TEXT_CHARACTERS = 16_000_000
 """The limit for a plain text, such as a book, which is tokenized in parts."""
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +19,7 @@ class Location:
     number: int | None = None
     unit: str = "line"
 
-    def at(self, number: int) -> "Location":
+    def at(self, number: int) -> Location:
         return Location(self.file, number, self.unit)
 
     def __str__(self) -> str:
@@ -40,7 +37,7 @@ class UnusableRecord(Exception):
         super().__init__(cause if position is None else f"{cause} at character {position}")
         self.cause, self.position = cause, position
 
-    def about(self, subject: str) -> "UnusableRecord":
+    def about(self, subject: str) -> UnusableRecord:
         """The problem of a value, whose text lacks a subject, as that of the record."""
         return UnusableRecord(f"{subject} {self.cause}", position=self.position)
 
@@ -118,13 +115,13 @@ def too_large_error(hint: str = "split it", limit: int = MAX_RECORD_CHARACTERS) 
     return DamagedRecord(cause, "RecordTooLarge")
 
 
-def try_record(work: Callable[..., T], *given: object) -> T | UnusableRecord:
+def try_record[T](work: Callable[..., T], *given: object) -> T | UnusableRecord:
     """Return the result of `work` on one record, or why the record is unusable."""
     try:
         return work(*given)
     except UnusableRecord as problem:
         return problem.with_traceback(None)
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         raise
     except BaseException as error:  # A panic of the tokenizer's Rust code is not an Exception.
         return DamagedRecord(f"the record cannot be processed ({type(error).__name__})")

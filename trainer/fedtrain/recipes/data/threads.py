@@ -4,7 +4,6 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
-from typing import TypeVar
 
 from fedtrain.common.limits import count_usable_cpus
 
@@ -12,11 +11,8 @@ _MAX_THREADS = 8
 """Each may hold a decoded image of some hundred megabytes."""
 _BATCH = 64
 
-T = TypeVar("T")
-Result = TypeVar("Result")
 
-
-def map_in_threads(work: Callable[[T], Result], items: Sequence[T]) -> list[Result]:
+def map_in_threads[T, Result](work: Callable[[T], Result], items: Sequence[T]) -> list[Result]:
     """The results in the order of `items`. The ranks of a node share its cores."""
     cores = count_usable_cpus() // int(os.environ.get("LOCAL_WORLD_SIZE", "1"))
     threads = min(cores, len(items), _MAX_THREADS)
@@ -26,7 +22,7 @@ def map_in_threads(work: Callable[[T], Result], items: Sequence[T]) -> list[Resu
         return list(pool.map(work, items))
 
 
-def cut_batches(items: Iterable[T]) -> Iterator[list[T]]:
+def cut_batches[T](items: Iterable[T]) -> Iterator[list[T]]:
     """Enough items at a time to keep the threads busy."""
     rest = iter(items)
     while batch := list(islice(rest, _BATCH)):

@@ -16,7 +16,7 @@ class Predictor:
         self.encoder = recipe.create_encoder(recipe.reader_class(options, recipe.settings))
         self.totals, self.expects_images = Totals(), expects_images
 
-    def copy(self) -> "Predictor":
+    def copy(self) -> Predictor:
         """A predictor with the same model, and scores of its own."""
         return Predictor(self._runner, self.encoder.options, expects_images=self.expects_images)
 

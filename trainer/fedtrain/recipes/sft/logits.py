@@ -108,7 +108,7 @@ def find_head(model: Any) -> Any:
     with torch.no_grad():
         try:
             found, _ = compute_logits(model, batch, head)
-        except (IndexError, RuntimeError, ValueError):  # the model needs the batch's shape
+        except IndexError, RuntimeError, ValueError:  # the model needs the batch's shape
             found = None
         # This pass comes last, because FSDP needs a whole one to recover from one that failed.
         expected, _ = compute_logits(model, batch, None)

@@ -48,7 +48,7 @@ def read_exact_json(value: object, what: str) -> Any:
 def parse_exactly(text: str, what: str) -> Any:
     try:
         return json.loads(text, strict=False)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise UnusableRecord(f"{what} has JSON that is not valid") from None
 
 

@@ -18,7 +18,7 @@ def choose_reader(usual: type[ExampleReader], settings: SFTSettings) -> type[Exa
     return ImageReader
 
 
-def choose_recipe(usual: "type[SFT]", settings: SFTSettings) -> "type[SFT]":
+def choose_recipe(usual: type[SFT], settings: SFTSettings) -> type[SFT]:
     if settings.images:
         from fedtrain.recipes.sft.images.recipe import ImageSFT
 

@@ -72,7 +72,7 @@ class FeatureObjective(LabelObjective):
 
 
 class FeatureScorer(LabelScorer):
-    recipe: "FrozenTextClassification"
+    recipe: FrozenTextClassification
 
     def prepare_cases(self, records: Sequence[Record]) -> Sequence[Record]:
         rows = self.recipe.extractor.extract(records) if records else ()

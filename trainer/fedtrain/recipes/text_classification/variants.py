@@ -16,8 +16,8 @@ def choose_reader(
 
 
 def choose_recipe(
-    usual: "type[TextClassification]", settings: ClassifierSettings
-) -> "type[TextClassification]":
+    usual: type[TextClassification], settings: ClassifierSettings
+) -> type[TextClassification]:
     from fedtrain.recipes.text_classification.frozen import FrozenTextClassification  # needs torch
 
     return FrozenTextClassification if settings.freeze_base else usual

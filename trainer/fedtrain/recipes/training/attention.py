@@ -15,7 +15,7 @@ from typing import Any
 import torch
 from torch import Tensor
 from torch.nn import functional
-from torch.nn.attention import SDPBackend, sdpa_kernel
+from torch.nn.attention import SDPBackend, sdpa_kernel, varlen
 from transformers import AttentionInterface
 from transformers.integrations.sdpa_attention import sdpa_attention_forward
 from transformers.masking_utils import ALL_MASK_ATTENTION_FUNCTIONS, sdpa_mask
@@ -46,15 +46,12 @@ def attend_varlen(
     query: Tensor, key: Tensor, value: Tensor, row: PackedRow, scale: float | None
 ) -> Tensor:
     """One call of FlashAttention for all records (Dao 2023)."""
-    # torch 2.9 lacks this module.
-    from torch.nn.attention.varlen import varlen_attn  # type: ignore[import-not-found, unused-ignore]
-
     flat = [one.squeeze(0).transpose(0, 1) for one in (query, key, value)]
     bounds, longest = row.bounds, row.longest
     before = -1 if row.window is None else row.window - 1
     options: dict[str, Any] = {"scale": scale, "window_size": (before, 0), "enable_gqa": True}
     with sdpa_kernel(SDPBackend.FLASH_ATTENTION):
-        attended = varlen_attn(
+        attended = varlen.varlen_attn(
             flat[0], flat[1], flat[2], bounds, bounds, longest, longest, **options
         )
     assert isinstance(attended, Tensor)
@@ -116,7 +113,7 @@ class RecordAttention:
         finally:
             ALL_MASK_ATTENTION_FUNCTIONS.pop("sdpa")
 
-    def _create_mask(self, **arguments: Any) -> "RecordMask | Tensor | None":
+    def _create_mask(self, **arguments: Any) -> RecordMask | Tensor | None:
         if (row := _find_row(**arguments)) is None:
             self.obstacles.add("its mask is unusual")
             return sdpa_mask(**arguments)

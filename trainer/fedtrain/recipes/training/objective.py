@@ -45,17 +45,17 @@ class Objective(ABC):
         A row in which every label is `IGNORED` gives zero, and must still reach the weights.
         """
 
-    def prefetch(self, parts: Sequence[Batch]) -> None:  # noqa: B027
+    def prefetch(self, parts: Sequence[Batch]) -> None:
         """Note the micro-batches that `load_inputs` will get next, after those noted before."""
 
     def load_inputs(self, part: Batch) -> Batch:
         """The tensors of a micro-batch, including those that are too large for a whole step."""
         return part
 
-    def inspect_model(self) -> None:  # noqa: B027
+    def inspect_model(self) -> None:
         """Probe the model once it is on its device; collective if it is sharded."""
 
-    def begin_private_step(self) -> None:  # noqa: B027
+    def begin_private_step(self) -> None:
         """Do the work that all records of a private step share, which depends on none of them."""
 
     def make_up(self, length: int) -> Record:

@@ -45,8 +45,6 @@ def _shard_model(
     model: Any, device: torch.device, policy: MixedPrecisionPolicy, optional: Collection[Any]
 ) -> None:
     """Go block by block, because the whole model may fit neither on the device nor on the host."""
-    if device.type == "cpu" and torch.distributed.get_world_size() > 1:
-        compat.require_version("torch", "2.9", "computes wrong gradients with fsdp on CPUs")
     mesh = init_device_mesh(device.type, (torch.distributed.get_world_size(),))
     blocks, head = set(compat.BLOCK_CLASSES.get(model) or ()), model.get_output_embeddings()
     # Inner modules come first, and the model itself gets the parameters that are left.

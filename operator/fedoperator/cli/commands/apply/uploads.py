@@ -115,7 +115,7 @@ class Uploads:
                 for execute, mount in visits:
                     if mount.claim in self._changed:
                         self._send(execute, mount)
-        except (UsageError, KeyboardInterrupt):
+        except UsageError, KeyboardInterrupt:
             self._delete_unbound(created)
             raise
 

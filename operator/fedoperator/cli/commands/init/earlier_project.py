@@ -51,7 +51,7 @@ class EarlierProject:
     spec: TrainingSpec
     run: Path | None
     flags: Mapping[str, Any]
-    predecessors: Sequence["EarlierProject"] = ()
+    predecessors: Sequence[EarlierProject] = ()
     untraced: str | None = None
 
     @property

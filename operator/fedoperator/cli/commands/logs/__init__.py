@@ -167,7 +167,7 @@ def _ask_coordinator(options: argparse.Namespace) -> _Request:
     )
 
 
-def _ask_site(snapshot: "Snapshot", options: argparse.Namespace) -> _Request:
+def _ask_site(snapshot: Snapshot, options: argparse.Namespace) -> _Request:
     from fedoperator.owner.cluster_site import ClusterSite
 
     site = snapshot.site

@@ -26,7 +26,7 @@ _POLL_INTERVAL = 1.0
 class PodLogs:
     """The pods of `training`. `lost` collects the names of those whose log could not be read."""
 
-    server: "KubeClient"
+    server: KubeClient
     training: str
     lost: set[str] = field(default_factory=set)
 

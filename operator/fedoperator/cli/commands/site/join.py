@@ -46,7 +46,7 @@ def add_parser(commands: parsing.Commands) -> None:
 class _Secrets:
     """A `KeyStore` with a Secret for each part."""
 
-    server: "KubeClient"
+    server: KubeClient
     names: Mapping[str, str]
 
     def read(self, part: str, name: str) -> str | None:

@@ -10,7 +10,6 @@ import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
-from typing import TypeVar
 from urllib.parse import parse_qsl
 
 from aiohttp import hdrs, web
@@ -24,8 +23,6 @@ from fedoperator.common.errors import FieldError, UsageError
 from fedoperator.owner.actions import Actions
 from fedoperator.report.html import shell
 from fedoperator.report.html.forms import Live
-
-T = TypeVar("T")
 
 ANSWERS = {
     "try": Actions.start_trial,
@@ -210,5 +207,5 @@ async def _add_headers(_: web.Request, response: web.StreamResponse) -> None:
     response.headers.update(RESPONSE_HEADERS)
 
 
-async def _call(threads: ThreadPoolExecutor, function: Callable[[], T]) -> T:
+async def _call[T](threads: ThreadPoolExecutor, function: Callable[[], T]) -> T:
     return await asyncio.get_running_loop().run_in_executor(threads, function)

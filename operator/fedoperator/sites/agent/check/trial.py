@@ -11,7 +11,6 @@ import uuid
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from fedoperator.api.base import parse_duration
 from fedoperator.api.consent import CheckRequest, ConsentSpec
@@ -44,8 +43,7 @@ from fedoperator.sites.records.trial import files, findings
 from fedtrain.common.sizes import format_bytes
 from fedtrain.contract import DATA_ENV, ModelRef, Role
 
-T = TypeVar("T")
-Steps = Generator[str, None, T]
+type Steps[T] = Generator[str, None, T]
 """Yields what a trial is doing until it returns a result."""
 
 _REQUEST_SECONDS = 20.0  # for measuring the line, and for sharing the outcome
@@ -457,7 +455,7 @@ class Trial:
         }
         log.append(self._tools.folder.root, "trial", {**entry, **ran, **fields})
 
-    def _watch(self, future: Future[T]) -> Future[T]:
+    def _watch[T](self, future: Future[T]) -> Future[T]:
         """Wake the agent when a request ends; the trial reads the outcome itself."""
         self._tools.requests.add(
             f"trial {self._stand_in.uid}", future, lambda _: None, lambda _: None

@@ -106,7 +106,7 @@ def _hash_files(found: Mapping[str, bytes]) -> dict[str, str]:
 def _read_seen(folder: Path) -> dict[str, str]:
     try:
         return dict(json.loads((folder / ledger.FOLDER / _SEEN_FILE).read_bytes()))
-    except (FileNotFoundError, ValueError, TypeError):
+    except FileNotFoundError, ValueError, TypeError:
         return {}  # taking over the same entries again adds nothing
 
 

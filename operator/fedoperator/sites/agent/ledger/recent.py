@@ -8,18 +8,15 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from fedoperator.sites.records.ledger.location import FOLDER
-
-T = TypeVar("T")
 
 MAX_AGE = 1.0
 """Seconds after which an answer is worked out again, because it also rests on the audit log, and
 because a network file system may show an old status of a file."""
 
 
-class RecentAnswers(Generic[T]):
+class RecentAnswers[T]:
     """The answers to one question, by what else they depend on."""
 
     def __init__(self) -> None:

@@ -134,7 +134,7 @@ def _has_only_integers(output: Output) -> bool:
         try:
             header = json.loads(file.read(size))
             return all(header[name]["dtype"] == "I32" for name in header.keys() - {"__metadata__"})
-        except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        except ValueError, TypeError, KeyError, AttributeError, RecursionError:
             return False
 
 
@@ -142,7 +142,7 @@ def _plan_under_roster(task: ParticipantTask, part: Location, copy: Ledger) -> S
     """The entry that a task must make under the roster that it has left, if that is genuine."""
     try:
         text = nofollow.read_text(part.root, copy.folder / ROSTER_FILE, _ROSTER_LIMIT)
-    except (FileNotFoundError, PermissionError, nofollow.NotRegular, ValueError):
+    except FileNotFoundError, PermissionError, nofollow.NotRegular, ValueError:
         return None
     terms = roster_terms.read_terms(text.encode(), task.roster or "")
     if terms is None or terms.colluders is None or len(terms.holders) != 2:
@@ -157,7 +157,7 @@ def _plan_update(task: ParticipantTask, minimum: int, colluders: int) -> SharedU
     try:
         share = shares.compute_share(task.budget, task.shared_noise["rate"], minimum, colluders)
         return ledger_shared.build_update(task, share)
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return None
 
 

@@ -26,7 +26,7 @@ for line in sys.stdin:
     print(marker, flush=True)
 """
 
-_kept: dict[str, tuple["subprocess.Popen[bytes]", threading.Timer]] = {}
+_kept: dict[str, tuple[subprocess.Popen[bytes], threading.Timer]] = {}
 """An idle process for each module. Whoever removes an entry owns its process."""
 _kept_lock = threading.Lock()
 

@@ -53,7 +53,7 @@ class Ending:
             self._outcomes = _OUTCOMES.validate_json(self._file.read_bytes())
         except FileNotFoundError:
             pass  # the site has not heard of a training yet
-        except (OSError, ValueError):
+        except OSError, ValueError:
             log(f"ignoring {self._file}, which is damaged")
 
     def record(self, listed: Mapping[str, Outcome]) -> None:

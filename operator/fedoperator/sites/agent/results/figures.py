@@ -182,7 +182,7 @@ def _read(root: Path, path: Path, limit: int) -> str:
     """The file's text, or "" if it cannot be read, which the card then says."""
     try:
         return nofollow.read_text(root, path, limit)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 
@@ -206,7 +206,7 @@ def _parse(text: str, task: ParticipantTask) -> _Line | None:
             _keep_finite(document["metrics"]),
             _keep_finite(document.get("before", {})),
         )
-    except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
+    except ValueError, KeyError, TypeError, AttributeError, RecursionError:
         return None
     return _Line(metrics, before, has_failed=False, samples=document.get("samples"))
 

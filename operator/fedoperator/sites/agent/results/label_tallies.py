@@ -23,6 +23,6 @@ def parse_lines(texts: Iterable[str], task: ParticipantTask) -> Tallies:
             line = json.loads(text)
             if (line["round"], line["attempt"]) == (task.round, task.attempt):
                 return tally_line(line)
-        except (ValueError, KeyError, TypeError, RecursionError):
+        except ValueError, KeyError, TypeError, RecursionError:
             continue  # a killed process has written half a line
     return {}

@@ -156,7 +156,7 @@ class LocalHub:
             writer.write(auth.sign(channel.message))
             while True:
                 self._accept_report(channel, await messages.read_report())
-        except (EOFError, OSError, ValueError, asyncio.CancelledError):
+        except EOFError, OSError, ValueError, asyncio.CancelledError:
             return  # a rank that is still running reconnects, and logs why
         finally:
             channel.peers.pop(writer, None)

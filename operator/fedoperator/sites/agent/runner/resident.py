@@ -56,7 +56,7 @@ class Task:
     status: WorkloadStatus
 
     @classmethod
-    def from_offer(cls, offer: Offer, consent: Consent | None) -> "Task":
+    def from_offer(cls, offer: Offer, consent: Consent | None) -> Task:
         status = WorkloadStatus(
             key=offer.key,
             name=offer.id,

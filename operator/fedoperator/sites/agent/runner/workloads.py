@@ -12,7 +12,7 @@ from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources import pod_settings
 from fedoperator.rounds.jobs.building import restrict_workload
-from fedoperator.rounds.workloads import W, Workload
+from fedoperator.rounds.workloads import Workload
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import NAMESPACE
 from fedoperator.sites.agent import own_resources
@@ -43,7 +43,7 @@ class Residence:
     hub: tuple[str, int]
     ledger: str | None
 
-    def apply_to(self, workload: W, offer: Offer, given: SiteSettings) -> W:
+    def apply_to[W: Workload](self, workload: W, offer: Offer, given: SiteSettings) -> W:
         ledger = self.ledger and str(copies.copy_path(offer, given, self.ledger))
         return replace(workload, resident=True, ledger=ledger)
 
@@ -102,7 +102,7 @@ def build_pod_workload(
     return restrict_workload(workload)
 
 
-def _build_workload(
+def _build_workload[W: Workload](
     kind: type[W], offer: Offer, given: SiteSettings, namespace: str, security: Security
 ) -> W:
     """A workload without its volumes, which differ between processes and pods."""

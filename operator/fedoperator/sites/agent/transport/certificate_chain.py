@@ -56,7 +56,7 @@ def fetch_chain(pool: GatewayPool, *, is_of_proxy: bool) -> list[Certificate]:
                     link = stack.enter_context(wrap(link, server_hostname=_host(first_hop)))
                 _open_tunnel(link, proxy, pool.address)
             return _shake_hands(link, pool.address, trust.create_context())
-    except (OSError, ValueError, UsageError):  # the message then lacks only names and dates
+    except OSError, ValueError, UsageError:  # the message then lacks only names and dates
         return []
 
 
@@ -76,7 +76,7 @@ def _shake_hands(link: socket.socket, address: Url, context: ssl.SSLContext) -> 
     # OpenSSL builds the chain even if it is told to accept any certificate.
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     tls: Any = SSLTransport(link, context, _host(address)).sslobj
-    # The public method exists only since Python 3.13, and does not decode the certificates.
+    # The public method does not decode the certificates.
     chain = tls._sslobj.get_verified_chain() or ()
     return [Certificate.from_info(certificate.get_info()) for certificate in chain]
 

@@ -24,7 +24,7 @@ class _Group:
     """What the pacers of one agent share."""
 
     changed: threading.Condition = field(default_factory=threading.Condition)
-    pacers: "weakref.WeakSet[Pacer]" = field(default_factory=weakref.WeakSet)
+    pacers: weakref.WeakSet[Pacer] = field(default_factory=weakref.WeakSet)
     is_stopped: bool = False
     last_response_at: datetime | None = None
 
@@ -37,7 +37,7 @@ class Pacer:
     When one of these `sibling`s recovers, the others try again at once.
     """
 
-    def __init__(self, sibling: "Pacer | None" = None, limit: float = MAX_DELAY) -> None:
+    def __init__(self, sibling: Pacer | None = None, limit: float = MAX_DELAY) -> None:
         self._limit = limit
         self._group: _Group = _Group() if sibling is None else sibling._group
         self._changed = self._group.changed

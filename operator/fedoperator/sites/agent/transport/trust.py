@@ -8,8 +8,8 @@ from fedoperator.common.errors import UnusableFileError
 from fedoperator.common.file_stamps import Stamp, read_stamp
 
 _VERIFY_FLAGS = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
-"""Like curl, accept an issuing CA without its root, which Python before 3.13 refuses, and roots
-that bend RFC 5280, like those of many TLS-inspecting proxies, which Python since 3.13 refuses."""
+"""Like curl, accept an issuing CA without its root, and roots that bend RFC 5280, like those of
+many TLS-inspecting proxies, which Python refuses by default."""
 
 
 @dataclass(frozen=True, slots=True)

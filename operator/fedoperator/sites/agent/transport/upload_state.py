@@ -27,7 +27,7 @@ class UploadState:
                 for name, chunks in document["pieces"].items()
             }
             return cls(folder=str(document["folder"]), chunks=chunks)
-        except (FileNotFoundError, ValueError, TypeError, KeyError, AttributeError):
+        except FileNotFoundError, ValueError, TypeError, KeyError, AttributeError:
             return None
 
     def write(self, path: Path) -> None:

@@ -18,7 +18,7 @@ def find(folder: Path, pattern: str) -> list[Path]:
     first, _, rest = pattern.partition("/")
     try:
         paths = [folder / name for name in fnmatch.filter(os.listdir(folder), first)]
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     return [found for path in paths for found in find(path, rest)] if rest else paths
 

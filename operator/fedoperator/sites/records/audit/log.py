@@ -125,7 +125,7 @@ def read_head(root: Path) -> Mark:
     try:
         with files.open_regular(root / FOLDER / HEAD_FILE) as file:
             return parse_mark(file.read(128).decode())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return START
 
 
@@ -142,7 +142,7 @@ def parse(line: bytes) -> Entry | None:
         entry = _parse_json(line)
         has_texts = type(entry["time"]) is type(entry["event"]) is type(entry["previous"]) is str
         return entry if has_texts and type(entry["number"]) is int else None
-    except (ValueError, RecursionError, KeyError, TypeError):
+    except ValueError, RecursionError, KeyError, TypeError:
         return None
 
 

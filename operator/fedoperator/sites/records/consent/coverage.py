@@ -85,7 +85,7 @@ class Consent:
         about = {"apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": self.name}}
         return {**about, "spec": spec, "status": status}
 
-    def has_answer_of(self, other: "Consent") -> bool:
+    def has_answer_of(self, other: Consent) -> bool:
         """Whether the specs differ at most in a trial or a roster, which answer no question."""
         first, second = (
             one.spec.model_dump(exclude={"check", "accepted_roster"}) for one in (self, other)
@@ -171,7 +171,7 @@ def _read_sent(status: Any) -> SentCounters:
     """The counters of a status whose other fields cannot be read."""
     try:
         return SentCounters.model_validate(status["sent"])
-    except (pydantic.ValidationError, KeyError, TypeError):
+    except pydantic.ValidationError, KeyError, TypeError:
         return SentCounters()
 
 

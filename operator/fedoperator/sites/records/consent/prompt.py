@@ -7,7 +7,6 @@ import termios
 import textwrap
 from collections.abc import Callable
 from datetime import datetime
-from typing import TypeVar
 
 from fedoperator.api.consent import ConsentSpec
 from fedoperator.common import escape
@@ -30,8 +29,6 @@ from fedoperator.sites.records.consent.comparison import (
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.specs import with_data_folder
 from fedtrain.contract import DATA_ENV
-
-T = TypeVar("T")
 
 _PROMPT = "Allow? [y/N] "
 _SEPARATE = "separate"
@@ -126,7 +123,7 @@ def confirm(lines: list[str], question: str) -> bool:
     return _ask_until_valid(lines, question, lambda one: one.strip().lower() in ("y", "yes"), None)
 
 
-def _ask_until_valid(
+def _ask_until_valid[T](
     lines: list[str],
     question: str,
     parse: Callable[[str], T],

@@ -37,7 +37,7 @@ def read_text(path: Path, digest: str) -> str | None:
             data = file.read(FILE_LIMIT + 1)
         is_same = digest == f"sha256:{hashlib.sha256(data).hexdigest()}"
         return data.decode() if is_same and len(data) <= FILE_LIMIT else None
-    except (OSError, ValueError):  # ValueError: not UTF-8, or a NUL byte in the path
+    except OSError, ValueError:  # ValueError: not UTF-8, or a NUL byte in the path
         return None
 
 

@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from fedoperator.api.consent_permissions import SCRIPTS_LIMIT, Permissions
 from fedoperator.api.consent_settings import SiteSettings
@@ -45,8 +44,6 @@ _SKIPPED_FOLDERS = frozenset({"__pycache__", "site-packages", "node_modules"})
 _FOREIGN_MARKERS = ({"pyvenv.cfg"}, {"conda-meta"}, {".lock", "exchange", "children"})
 """The entries of a virtual environment, a conda environment, and an --out folder."""
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scripts:
@@ -70,7 +67,7 @@ class _Listing:
 
 
 @dataclass(slots=True)
-class _StatCache(Generic[T]):
+class _StatCache[T]:
     """Remembers what `read` returns for a path, for as long as the path's stats stay the same."""
 
     read: Callable[[str, os.stat_result], T]
@@ -252,7 +249,7 @@ def _hash_file(path: str, stats: os.stat_result) -> str | None:
 def _stat(path: str) -> os.stat_result | None:
     try:
         return os.stat(path)
-    except (OSError, ValueError):  # ValueError: the path has a NUL byte or a lone surrogate
+    except OSError, ValueError:  # ValueError: the path has a NUL byte or a lone surrogate
         return None
 
 

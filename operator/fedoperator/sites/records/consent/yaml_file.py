@@ -54,7 +54,7 @@ def load(path: Path, cached: ConsentFile | None = None) -> ConsentFile:
             if cached is not None and cached.version == version:
                 return cached
             data = file.read(SIZE_LIMIT + 1)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return ConsentFile(consent=empty)
     except (OSError, ValueError) as error:  # ValueError: the path has a NUL byte
         return ConsentFile(consent=empty, version=(0, 0, 0), errors=(f"{path.name}: {error}",))

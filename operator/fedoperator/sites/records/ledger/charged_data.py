@@ -60,7 +60,7 @@ def check_answer(root: Path, consent: Consent, spec: ConsentSpec) -> None:
         return
     try:
         conflict = explain_conflict(root, spec.give.ledger, find_data(consent, spec))
-    except (ledger.LedgerError, OSError):
+    except ledger.LedgerError, OSError:
         return  # the agent reports that, and starts nothing
     if conflict is not None:
         raise FieldError("ledger", conflict)

@@ -56,7 +56,7 @@ class Location:
         return self.root / _OLD_NAMED_FOLDER / self.name / self.part
 
     @property
-    def whole(self) -> "Location":
+    def whole(self) -> Location:
         return Location(self.root, self.name)
 
 

@@ -106,7 +106,7 @@ class Logged:
                 self._add_task(entry, *who)
             elif event == uploads.EVENT and uploads.has_budget(entry):
                 self._add_result(entry, *who)
-        except (KeyError, TypeError, ValueError, AttributeError):
+        except KeyError, TypeError, ValueError, AttributeError:
             return  # no agent wrote this entry, and `site log --verify` reports a changed one
 
     def _add_task(self, entry: log.Entry, uid: str, participant: str) -> None:

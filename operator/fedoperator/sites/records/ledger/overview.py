@@ -19,7 +19,7 @@ def describe(folder: RunDir) -> dict[str, str]:
     found = {place.name: _describe_ledger(place) for place in places}
     try:
         losses = logged_spending.find_losses(folder.root)
-    except (LedgerError, OSError):
+    except LedgerError, OSError:
         return {name: f"{text} {_NOT_COMPARED}"[:2000] for name, text in found.items()}
     found |= {name: loss.summarize() for name, loss in losses.items()}
     return dict(list(found.items())[:LEDGERS_LIMIT])

@@ -31,7 +31,7 @@ def describe(
     said, which counts only if it had no budget: a stored ledger may lack such trainings."""
     try:
         ledgers = list(spent.read_all(root).values())
-    except (ledger.LedgerError, OSError):
+    except ledger.LedgerError, OSError:
         return "unknown, because the site's ledger cannot be read"
     parts = [part for known in ledgers for part in known.site]
     is_unbounded = any(one.uid == uid and one.training for part in parts for one in part.unbounded)

@@ -95,7 +95,7 @@ class History:
         for path in sorted(self._folder.glob("*.json")):
             try:
                 self.entries[path.stem] = Entry.model_validate_json(path.read_bytes())
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 self.unreadable.append(path)
 
     def put(self, uid: str, entry: Entry) -> None:

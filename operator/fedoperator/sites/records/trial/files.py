@@ -134,7 +134,7 @@ def read_notes(folder: RunDir, offer: Offer) -> Notes:
     def read_text(path: Path) -> str:
         try:
             return nofollow.read_text(folder.exchange, path, _NOTES_LIMIT)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return ""
 
     def read(path: Path) -> dict[str, Any]:

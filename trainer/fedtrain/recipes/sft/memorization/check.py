@@ -62,7 +62,7 @@ class _Base:
     tests: dict[int, Floats]
 
 
-def create_check(runner: ModelRunner, records: OwnRecords) -> "MemorizationCheck | None":
+def create_check(runner: ModelRunner, records: OwnRecords) -> MemorizationCheck | None:
     context, size = runner.recipe.context, runner.recipe.settings.memorization
     if size is None or context.task is None or context.is_trial:
         return None
@@ -203,7 +203,7 @@ class MemorizationCheck:
             with report_batches(start, together, len(indexes), weight=ranks.world):
                 outputs = runner.predict(records, self._score_batch)
             for index, record, own in zip(mine, records, outputs, strict=True):
-                scores[index] = list(map(_place_scores, split_record(record), own))
+                scores[index] = list(map(_place_scores, split_record(record), own, strict=True))
         model.train(was_training)
         merged = {index: rows for own in ranks.gather(scores) for index, rows in own.items()}
         return {index: merged[index] for index in indexes}

@@ -48,7 +48,7 @@ class Sample:
         drawn = self.random if random is None else random
         return list(dict.fromkeys([*drawn.tolist(), *self.duplicated.tolist()]))
 
-    def restrict(self, training: Sequence[int], tests: Sequence[int]) -> "Sample":
+    def restrict(self, training: Sequence[int], tests: Sequence[int]) -> Sample:
         """The part of the sample that is among these training records and test records."""
 
         def keep(own: Indexes, allowed: Sequence[int]) -> Indexes:

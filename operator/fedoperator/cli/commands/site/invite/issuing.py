@@ -115,7 +115,7 @@ def _may_become_valid(file: Path) -> bool:
     try:
         loaded = manifest.load(str(file))
         TrainingSpec.model_validate(cluster_fields.fill_in(loaded.training).get("spec"))
-    except (manifest.UnreadableError, UsageError, pydantic.ValidationError):
+    except manifest.UnreadableError, UsageError, pydantic.ValidationError:
         return False
     judged = manifest.validate_all([loaded.training, *loaded.sites], for_cluster=False)
     return all(one.field in _CURED_FIELDS for _, problems in judged for one in problems)
