@@ -63,7 +63,7 @@ def members(node: str) -> list[int]:
     for group in _groups(node):
         try:
             pids.update(int(pid) for pid in (group / "cgroup.procs").read_text().split())
-        except (FileNotFoundError, OSError):
+        except FileNotFoundError, OSError:
             continue
     return sorted(pids)
 

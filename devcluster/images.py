@@ -14,12 +14,18 @@ from devcluster import lock, report, settings, shell
 # The base image has no documentation, which would be a quarter of its size.
 _BASE_OPTIONS = (
     "--variant=minbase",
-    "--include=python3,python3-venv,python3-pip,ca-certificates",
+    "--include=ca-certificates",
     "--dpkgopt=path-exclude=/usr/share/doc/*",
     "--dpkgopt=path-exclude=/usr/share/man/*",
     "--dpkgopt=path-exclude=/usr/share/locale/*",
 )
-_BASE_SUITE = "bookworm"
+# Debian has no Python 3.15, so the base image gets conda-forge's, with Debian's certificates.
+_ADD_PYTHON = (
+    'micromamba create --yes --quiet --prefix "$1/opt/python" --relocate-prefix /opt/python '
+    "--override-channels --channel conda-forge python=3.15 pip",
+    'ln -s /opt/python/bin/python3 /opt/python/bin/pip "$1/usr/local/bin"',
+    'ln -sf /etc/ssl/certs/ca-certificates.crt "$1/opt/python/ssl/cert.pem"',
+)
 # buildah always compresses the images that it pushes. zstd compresses an image in two thirds of
 # gzip's time.
 _FAST = ("--compression-format", "zstd", "--compression-level", "1")
@@ -116,14 +122,26 @@ def remove(image: str) -> None:
 
 def base() -> str:
     """Make the base image, a Debian with Python, if it does not exist. Return the image's name."""
-    key = hashlib.sha256(" ".join((*_BASE_OPTIONS, _BASE_SUITE)).encode()).hexdigest()[:12]
-    name = f"localhost/fedtrain/base:{_BASE_SUITE}-{key}"
+    if not shell.has("micromamba"):
+        raise report.DevclusterError("micromamba is not installed; the images get Python from it")
+    return _bootstrap("trixie", *(f"--customize-hook={command}" for command in _ADD_PYTHON))
+
+
+def released_base() -> str:
+    """Like `base`, with Python 3.11, for which the released versions pin their packages."""
+    return _bootstrap("bookworm", "--include=python3,python3-venv,python3-pip")
+
+
+def _bootstrap(suite: str, *additions: str) -> str:
+    options = (*_BASE_OPTIONS, *additions, suite)
+    key = hashlib.sha256(" ".join(options).encode()).hexdigest()[:12]
+    name = f"localhost/fedtrain/base:{suite}-{key}"
     # A second base image would take the name, and no layer built on the first would be reused.
     with lock.alone("base image", seconds=1500):
         if not _exists(name):
             with report.step(f"making {name}"), tempfile.TemporaryDirectory() as folder:
                 archive = pathlib.Path(folder) / "base.tar"
-                shell.run("mmdebstrap", *_BASE_OPTIONS, _BASE_SUITE, archive, seconds=900)
+                shell.run("mmdebstrap", *options, archive, seconds=900)
                 _commit(name, archive, command="/bin/bash")
     return name
 
@@ -134,7 +152,16 @@ def pause() -> str:
     if not _exists(name):
         with report.step(f"making {name}"), tempfile.TemporaryDirectory() as folder:
             program = pathlib.Path(folder) / "pause"
-            shell.run("gcc", "-static", "-Os", "-s", "-o", program, settings.HERE / "pause.c")
+            shell.run(
+                "gcc",
+                "-std=gnu23",
+                "-static",
+                "-Os",
+                "-s",
+                "-o",
+                program,
+                settings.HERE / "pause.c",
+            )
             _commit(name, program, command="/pause")
     return name
 

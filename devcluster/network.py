@@ -80,7 +80,7 @@ def inhabitants(netns: pathlib.Path) -> list[int]:
         try:
             if entry.stat().st_ino == ours:
                 found.append(int(entry.parts[2]))
-        except (FileNotFoundError, ProcessLookupError, PermissionError):
+        except FileNotFoundError, ProcessLookupError, PermissionError:
             continue
     return found
 

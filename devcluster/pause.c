@@ -3,18 +3,16 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-static void leave(int number) {
-  (void)number;
+static void leave(int) {
   _exit(0);
 }
 
-static void reap(int number) {
-  (void)number;
-  while (waitpid(-1, 0, WNOHANG) > 0) {
+static void reap(int) {
+  while (waitpid(-1, nullptr, WNOHANG) > 0) {
   }
 }
 
-int main(void) {
+int main() {
   signal(SIGINT, leave);
   signal(SIGTERM, leave);
   signal(SIGCHLD, reap);

@@ -12,7 +12,7 @@ import pathlib
 import signal
 import time
 
-from devcluster import report
+from devcluster import pidfd, report
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -33,7 +33,7 @@ def identify(pid: int) -> Identity | None:
         # In /proc/PID/stat, the program's name, in parentheses, may contain spaces, so split only
         # the text after the name.
         fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     if fields[0] in "ZX":
         return None
@@ -60,7 +60,7 @@ class Record:
         """
         try:
             content = json.loads(self.file.read_text())
-        except (FileNotFoundError, json.JSONDecodeError):
+        except FileNotFoundError, json.JSONDecodeError:
             return None
         return Identity(**content["process"]), content["fingerprint"]
 
@@ -82,13 +82,13 @@ class Record:
         """
         log.parent.mkdir(parents=True, exist_ok=True)
         self.file.parent.mkdir(parents=True, exist_ok=True)
-        words = [str(word) for word in command]
+        # conda-forge's Python lacks the argument `setsid`. The program of that name keeps the pid.
+        words = ["setsid", *map(str, command)]
         append = os.O_WRONLY | os.O_CREAT | os.O_APPEND
         pid = os.posix_spawnp(
             words[0],
             words,
             os.environ,
-            setsid=True,
             file_actions=[
                 (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
                 (os.POSIX_SPAWN_OPEN, 1, log, append, 0o644),
@@ -148,14 +148,14 @@ def kill_all(find: collections.abc.Callable[[], list[int]], *, what: str) -> Non
 
 def _signal(process: Identity, number: signal.Signals) -> None:
     try:
-        handle = os.pidfd_open(process.pid)
+        handle = pidfd.open_process(process.pid)
     except ProcessLookupError:
         return
     try:
         # While the pidfd is open, no other process gets the pid, so one check of the process's
         # identity is enough.
         if identify(process.pid) == process:
-            signal.pidfd_send_signal(handle, number)
+            pidfd.send_signal(handle, number)
     except ProcessLookupError:
         pass
     finally:

@@ -133,7 +133,7 @@ def shims(socket: pathlib.Path) -> list[int]:
     for pid in process.all_processes():
         try:
             words = pathlib.Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         serves = os.fsencode(socket) in words
         if serves and words[0].endswith(b"containerd-shim-runc-v2") and process.identify(pid):

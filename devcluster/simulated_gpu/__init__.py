@@ -106,7 +106,7 @@ def build_library() -> pathlib.Path:
         raise report.DevclusterError(
             f"the simulated GPU needs torch for CUDA 13, but {header} is missing; use `make shell`"
         )
-    options = ["-shared", "-fPIC", "-O1", "-pthread", f"-Wl,-soname,{LIBRARY}"]
+    options = ["-std=gnu23", "-shared", "-fPIC", "-O1", "-pthread", f"-Wl,-soname,{LIBRARY}"]
     key = hashlib.sha256(source.read_bytes() + header.read_bytes() + repr(options).encode())
     library = settings.settings().cache / "bin" / f"simulated-gpu-{key.hexdigest()[:16]}" / LIBRARY
     if library.exists():

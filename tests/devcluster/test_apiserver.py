@@ -46,7 +46,7 @@ def processes_in(folder: pathlib.Path) -> list[str]:
         try:
             if os.fsencode(folder) in entry.read_bytes():
                 found.append(entry.parts[2])
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
     return found
 

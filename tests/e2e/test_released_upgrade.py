@@ -82,6 +82,11 @@ def upgrade(namespace: str, chart: Path, image: str, *options: str) -> str:
     )
 
 
+def build_released(tag: str, source: Path, target: str) -> None:
+    base = f"BASE={images.released_base()}"
+    images.build(images.Build(tag=tag, context=source, target=target, arguments=(base,)))
+
+
 @pytest.fixture
 def released(tmp_path: Path) -> Iterator[Release]:
     """A cluster with a coordinator and a site of the last release."""
@@ -90,7 +95,7 @@ def released(tmp_path: Path) -> Iterator[Release]:
         LATEST, source, "charts", "Dockerfile", "requirements", "constraints.txt"
     )
     with lock.alone("images", seconds=3600):
-        images.build(images.Build(tag=tag, context=source, target="controller"))
+        build_released(tag, source, "controller")
     with cluster.temporary(Layout(network_policies=True)):
         release = Release(source, python_path, images.load(tag, by_digest=True))
         options = ("--install", "--set=networkPolicy.enabled=true")
@@ -221,7 +226,7 @@ PRIVATE_GATE = """    import os, time
 def test_a_private_training_keeps_its_consent_and_its_former_default_quorum(released):
     tag, name = f"localhost/fedtrain/released-trainer:{LATEST}", "private.south"
     with lock.alone("images", seconds=3600):  # a budget needs torch
-        images.build(images.Build(tag=tag, context=released.source, target="trainer"))
+        build_released(tag, released.source, "trainer")
     trainer, image = images.load(tag, by_digest=True), stack.load_controller()
     for namespace in (NAMESPACE, SITE):
         create_claim("scratch", namespace=namespace)

@@ -13,6 +13,8 @@ from collections import deque
 from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
+from devcluster import pidfd
+
 ROOT = pathlib.Path(__file__).parents[2]
 
 
@@ -27,14 +29,14 @@ class Process:
         self.ended: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self.waiting: asyncio.Task[None] | None = None
         try:
-            self._handle = os.pidfd_open(pid)
+            self._handle = pidfd.open_process(pid)
         except ProcessLookupError:
             self._handle = -1
 
     def kill(self, number: signal.Signals = signal.SIGKILL) -> None:
         if self._handle >= 0:
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self._handle, number)
+                pidfd.send_signal(self._handle, number)
 
     async def end(self) -> int:
         """Kill the process and wait for its end; return its exit code."""
@@ -63,7 +65,7 @@ class Processes:
 
     @classmethod
     @contextlib.asynccontextmanager
-    async def open(cls, planted: str = "") -> AsyncIterator["Processes"]:
+    async def open(cls, planted: str = "") -> AsyncIterator[Processes]:
         ours, theirs = socket.socketpair()
         environment = {
             "PATH": os.environ["PATH"],

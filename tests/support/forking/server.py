@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NoReturn
 
+from devcluster import pidfd
 from fedtrain.common import short_process
 from tests.support.forking import programs
 
@@ -76,7 +77,7 @@ class Server:
         fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC)
         if is_readable(lifeline):
             os.kill(pid, signal.SIGKILL)
-        self._forks[os.pidfd_open(pid)] = Fork(pid, client, lifeline)
+        self._forks[pidfd.open_process(pid)] = Fork(pid, client, lifeline)
         tell(client, pid)
 
     def _reap(self, handle: int) -> None:
