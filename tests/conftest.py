@@ -21,14 +21,16 @@ import pytest
 pytest.register_assert_rewrite("tests.support", "benchmarks.harness")
 
 from devcluster import ports, simulated_gpu  # noqa: E402
+from fedtrain.common.short_process import forbid_hub_kernels  # noqa: E402
 from tests.support import hangs, order, selection, skips  # noqa: E402
 from tests.support.kubectl import Kubectl, installed  # noqa: E402
 
 if TYPE_CHECKING:
     from tests.support.browser import Reader
 
+forbid_hub_kernels()  # as in the programs whose parts the tests call
+
 # Hypothesis gets no time limit for an example, because other programs may slow the machine down.
-# This file imports Hypothesis, because a later import beside kopf's thread can fail in Python 3.11.
 for profile, examples in (("fixed", 25), ("soak", 500)):  # pytest --hypothesis-profile=soak
     hypothesis.settings.register_profile(
         profile,
@@ -219,7 +221,7 @@ def promtool() -> str:
 
 
 @pytest.fixture(scope="module")
-def reader() -> Iterator["Reader"]:
+def reader() -> Iterator[Reader]:
     """A real browser for the tests of one module.
 
     The browser ends after the module's tests, because the browser's event loop disturbs tests that

@@ -172,7 +172,7 @@ def run_pytest(folder: Path, *options: str, **modules: str) -> str:
     return subprocess.run(
         ["sh", "-c", 'nohup "$@" & wait', "sh", *command, *options],
         cwd=folder,
-        env=os.environ | {"PYTHONPATH": str(ROOT)},
+        env=os.environ | {"PYTHONPATH": f"{ROOT}:{ROOT}/trainer"},
         stdout=subprocess.PIPE,
         text=True,
         timeout=120,

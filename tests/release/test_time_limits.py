@@ -56,7 +56,7 @@ def run_pytest(folder: Path, module: str, *options: str) -> subprocess.Completed
     return subprocess.run(
         [sys.executable, "-m", "pytest", "test_a.py", *options],
         cwd=folder,
-        env=os.environ | {"PYTHONPATH": str(ROOT)},
+        env=os.environ | {"PYTHONPATH": f"{ROOT}:{ROOT}/trainer"},
         capture_output=True,
         text=True,
         timeout=90,

@@ -247,6 +247,7 @@ def prepare_environment(environment: MutableMapping[str, str], nodes: int) -> No
     environment.setdefault("OMP_NUM_THREADS", "1")
     environment.setdefault("PYTHONUNBUFFERED", "1")
     environment.setdefault("NCCL_DEBUG", "WARN")  # torch's errors may lack NCCL's explanation
+    environment.setdefault("USE_HUB_KERNELS", "NO")  # or Transformers runs code from the Hub
     if GRACE_ENV in environment:
         # A scheduler may signal torchrun too, which by default kills its ranks 30 s later.
         grace = math.ceil(float(environment[GRACE_ENV]))

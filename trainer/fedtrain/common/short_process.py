@@ -30,10 +30,20 @@ def hide_packages(*names: str) -> Iterator[None]:
             del sys.modules[name]
 
 
+def forbid_hub_kernels() -> None:
+    """Keep libraries from downloading code from the Hugging Face Hub and running it.
+
+    Transformers does that by default, and bitsandbytes ignores the variable that turns it off.
+    """
+    os.environ["USE_HUB_KERNELS"] = "NO"
+    sys.modules["kernels"] = None  # type: ignore[assignment]
+
+
 @contextlib.contextmanager
 def import_quickly(hide: Sequence[str] = UNUSED_FOR_TEXT) -> Iterator[None]:
     """Import libraries without searching their objects for garbage, then or later."""
     global _frozen_imports
+    forbid_hub_kernels()
     gc.disable()
     try:
         with hide_packages(*hide):

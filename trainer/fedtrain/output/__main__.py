@@ -8,6 +8,7 @@ from pathlib import Path
 from fedtrain import contract
 from fedtrain.aggregation import entrypoint
 from fedtrain.common import installation
+from fedtrain.common.short_process import forbid_hub_kernels
 from fedtrain.errors import ContractError
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE
 from fedtrain.files.model_config import parse_object
@@ -51,4 +52,5 @@ def _is_quantized(config: Path) -> bool:
 
 
 if __name__ == "__main__":
+    forbid_hub_kernels()
     sys.exit(entrypoint.run_to_exit(lambda: run_task(os.environ)))
