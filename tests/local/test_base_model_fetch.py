@@ -286,6 +286,15 @@ def test_a_hub_that_stays_silent_is_given_up(
         provide(a_training(), tmp_path)
 
 
+def test_a_time_limit_of_years_means_to_wait(
+    hub: Mirror, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(constants, "HF_HUB_ETAG_TIMEOUT", 10**9)
+    monkeypatch.setattr(constants, "HF_HUB_DOWNLOAD_TIMEOUT", 10**9)
+    provide(a_training(), tmp_path)
+    assert files_in(RunDir(tmp_path).base()) == MODEL
+
+
 def test_an_own_copy_may_have_more_files_but_no_other_weights(hub: Mirror, tmp_path: Path) -> None:
     (copy := tmp_path / "copy").mkdir()
     for name, body in (MODEL | {"README.md": b"#"}).items():

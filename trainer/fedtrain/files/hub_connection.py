@@ -9,15 +9,15 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from fedtrain import compat
-
-_T = TypeVar("_T")
 
 _HUB = "https://huggingface.co"
 _RETRY_DELAYS = (0.1, 0.5, 2.0)
 _SERVER_ERRORS = (500, 502, 503, 504)
+_LONGEST_WAIT = 24 * 3600.0
+"""The HTTP client cannot wait for more than 24 days, but users write longer limits for "never"."""
 _CLEANUP_SECONDS = 2.0
 """Time for interrupted downloads to delete their unfinished files."""
 
@@ -26,7 +26,7 @@ class _Stopped(BaseException):
     """Ends a download's thread. It is no Exception, so that the library does not retry."""
 
 
-def call_hub(act: Callable[[], _T]) -> _T:
+def call_hub[T](act: Callable[[], T]) -> T:
     """Return the result of `act`, which uses `huggingface_hub`, or raise its error.
 
     If a signal handler raises meanwhile, the downloads stop at their next bytes. One that receives
@@ -35,7 +35,7 @@ def call_hub(act: Callable[[], _T]) -> _T:
     import huggingface_hub
 
     _avoid_xet_at_mirror()
-    stop, outcome = threading.Event(), Future[_T]()
+    stop, outcome = threading.Event(), Future[T]()
     huggingface_hub.set_client_factory(lambda: _make_client(stop))
 
     def work() -> None:
@@ -74,13 +74,15 @@ def _make_client(stop: threading.Event) -> Any:
     def send(request: Any, *, stream: bool = False, **options: Any) -> Any:
         limits = request.extensions["timeout"].items()
         default = constants.HF_HUB_DOWNLOAD_TIMEOUT
-        request.extensions["timeout"] = {step: limit or default for step, limit in limits}
+        request.extensions["timeout"] = {
+            step: min(limit or default, _LONGEST_WAIT) for step, limit in limits
+        }
         delays = iter(_RETRY_DELAYS if request.method in ("GET", "HEAD") else ())
         while not stop.is_set():
             delay = next(delays, None)
             try:
                 response = send_once(request, stream=stream, **options)
-            except (httpx.ReadError, httpx.WriteError, httpx.RemoteProtocolError):
+            except httpx.ReadError, httpx.WriteError, httpx.RemoteProtocolError:
                 if delay is None:
                     raise
             else:
