@@ -57,7 +57,8 @@ class Replica:
             with urllib.request.urlopen(url, timeout=ANSWERS) as answer:
                 return answer.status, answer.read().decode()
         except urllib.error.HTTPError as error:
-            return error.code, error.read().decode()
+            with error:
+                return error.code, error.read().decode()
         except OSError as error:
             return 0, str(error)
 
