@@ -22,7 +22,10 @@ _BASE_OPTIONS = (
 # Debian has no Python 3.15, so the base image gets conda-forge's, with Debian's certificates.
 _ADD_PYTHON = (
     'micromamba create --yes --quiet --prefix "$1/opt/python" --relocate-prefix /opt/python '
-    "--override-channels --channel conda-forge python=3.15 pip",
+    "--always-copy --override-channels --channel conda-forge python=3.15 pip",
+    # The published base has no debug symbols either, and Debian has its own terminfo.
+    'cd "$1/opt/python" && strip --strip-unneeded bin/python3.15 lib/python3.15/lib-dynload/*.so',
+    'rm -r "$1/opt/python/share/terminfo" "$1/opt/python/conda-meta"',
     'ln -s /opt/python/bin/python3 /opt/python/bin/pip "$1/usr/local/bin"',
     'ln -sf /etc/ssl/certs/ca-certificates.crt "$1/opt/python/ssl/cert.pem"',
 )

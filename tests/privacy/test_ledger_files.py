@@ -74,10 +74,9 @@ def test_only_folders_are_listed(tree, parent, names):
     assert [path.name for path in files.list_folders(tree / parent)] == names
 
 
-@pytest.mark.parametrize("inspect", [files.is_folder, files.list_folders])
-def test_a_folder_that_cannot_be_inspected_does_not_pass_for_missing(tmp_path, inspect):
+def test_a_folder_that_cannot_be_inspected_does_not_pass_for_missing(tmp_path):
     with pytest.raises(OSError, match="too long"):
-        inspect(tmp_path / ("x" * 300))
+        files.list_folders(tmp_path / ("x" * 300))
 
 
 @pytest.mark.parametrize("create", [os.mkfifo, os.mkdir])

@@ -10,7 +10,7 @@ import pytest
 EXPECTED = {
     "this Kubernetes has no PodGroups": "`make test-weekly PART=newer` has them",
     "this Kubernetes has PodGroups": "the test is for the versions without them",
-    "micromamba is not installed": "it is optional, because Go can compile Kubernetes instead",
+    "micromamba is not installed": "only the tests that build images cannot do without it",
     "systemd is not installed": "`make tools` does not add an init system to a container",
 }
 """The beginning of a skip's message → why even a machine with all tools may skip the test."""

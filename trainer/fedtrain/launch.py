@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequenc
 from dataclasses import replace
 from pathlib import Path
 
-from fedtrain.common import installation
+from fedtrain.common import file_status, installation
 from fedtrain.contract import (
     BASE_ENV,
     BASE_HUB_ENV,
@@ -305,7 +305,7 @@ def skip_torchrun_agent(command: list[str], environment: MutableMapping[str, str
     plain = Path(command[0]).name == "torchrun" and (is_script or is_recipe)
     torchrun = shutil.which(command[0], path=environment.get("PATH"))
     python = Path(torchrun).with_name("python") if torchrun else None
-    if not (single and plain and python and python.exists()):
+    if not (single and plain and python and file_status.exists(python)):
         return command
     environment.update(dict.fromkeys(("RANK", "LOCAL_RANK", "GROUP_RANK", "ROLE_RANK"), "0"))
     environment.update(dict.fromkeys(("WORLD_SIZE", "LOCAL_WORLD_SIZE", "GROUP_WORLD_SIZE"), "1"))

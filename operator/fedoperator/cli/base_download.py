@@ -10,6 +10,7 @@ from fedoperator.client.training_reader import ClusterSource, LocalSource, Sourc
 from fedoperator.common.errors import UsageError
 from fedoperator.resources import volumes
 from fedtrain import contract
+from fedtrain.common import file_status
 
 
 def is_available(source: Source) -> bool:
@@ -21,7 +22,7 @@ def check(source: Source, out: Path) -> None:
     if not is_available(source):
         what = "has no base model from the Hub or on a cluster's claim"
         raise UsageError(f"--base-out: {source.get_training().name} {what}; omit this flag")
-    if out.exists():
+    if file_status.exists(out):
         raise UsageError(f"--base-out: {out} already exists; choose a new directory")
 
 
@@ -87,7 +88,7 @@ def _verify(folder: Path, wanted: str) -> None:
 
 def _compute_digest(folder: Path) -> str:
     hashes = {}
-    for path in filter(Path.is_file, folder.rglob("*")):
+    for path in filter(file_status.is_file, folder.rglob("*")):
         with path.open("rb") as file:
             digest = hashlib.file_digest(file, "sha256")
         hashes[path.relative_to(folder).as_posix()] = digest.hexdigest()

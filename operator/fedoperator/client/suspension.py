@@ -8,6 +8,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.rounds.status import conditions
 from fedoperator.runtime import run_command, suspend_files
 from fedoperator.runtime.gateway.gateway_process import KEYS_FILE
+from fedtrain.common import file_status
 
 
 def is_suspended(source: Source, training: Training) -> bool:
@@ -81,4 +82,4 @@ def _describe_rerun(source: LocalSource) -> str:
 
 
 def _has_listened(source: LocalSource) -> bool:
-    return (source.folder.root / KEYS_FILE).exists()
+    return file_status.exists(source.folder.root / KEYS_FILE)

@@ -15,6 +15,7 @@ from typing import Self
 from fedoperator.api import pod_defaults
 from fedoperator.api.base import parse_duration
 from fedoperator.api.pod_defaults import PodDefaults
+from fedtrain.common import file_status
 
 _NAMESPACE_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 _RESOLVER_FILE = Path("/etc/resolv.conf")
@@ -100,7 +101,9 @@ class Settings:
 def read_name_servers(resolver: Path) -> tuple[str, ...]:
     """The non-loopback name servers in a resolv.conf; empty if the file does not exist."""
     found = []
-    for line in resolver.read_text(errors="replace").splitlines() if resolver.exists() else ():
+    for line in (
+        resolver.read_text(errors="replace").splitlines() if file_status.exists(resolver) else ()
+    ):
         match line.split():
             case ["nameserver", address, *_]:
                 with suppress(ValueError):  # ignore invalid addresses, as the resolver does
@@ -110,4 +113,4 @@ def read_name_servers(resolver: Path) -> tuple[str, ...]:
 
 def _pod_namespace() -> str:
     """Namespace of the pod that this process runs in; empty outside a cluster."""
-    return _NAMESPACE_FILE.read_text().strip() if _NAMESPACE_FILE.exists() else ""
+    return _NAMESPACE_FILE.read_text().strip() if file_status.exists(_NAMESPACE_FILE) else ""

@@ -12,6 +12,7 @@ from fedoperator.common.formatting import pluralize
 from fedoperator.local import project_folders
 from fedoperator.rounds.model.continuation import FIELD
 from fedoperator.runtime.run_directory import RunDir
+from fedtrain.common import file_status
 from fedtrain.contract.splitting import TEST_FILE, TRAIN_FILE
 
 
@@ -36,6 +37,6 @@ def check(training: Training, claims: Mapping[str, Path]) -> None:
 
 def _read_lines(folders: Iterable[Path], name: str) -> Iterator[bytes]:
     for path in (folder / name for folder in folders):
-        if path.is_file():
+        if file_status.is_file(path):
             with path.open("rb") as file:
                 yield from file

@@ -20,6 +20,7 @@ from fedoperator.common.formatting import join_first
 from fedoperator.runtime import scratch
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
+from fedtrain.common import file_status
 from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE, read_global_history
 from fedtrain.contract.spending import list_spending
 from fedtrain.contract.splitting import MANIFEST
@@ -44,7 +45,7 @@ def carry_over(training: Training, spec: TrainingSpec, machine: Machine) -> None
             first = ledger.read(source)
             scratches = ((run, run.scratch(party.name)) for run in others)
             related = [one for run, one in scratches if _is_related(run, one, source, training)]
-            if not any((one / ledger.FOLDER).is_dir() for one in (source, *related)):
+            if not any(file_status.is_dir(one / ledger.FOLDER) for one in (source, *related)):
                 continue
             own = scratch.create(machine.folder, party.name, party.scratch, machine.claims)
             limit = ledger.read(own).own_limit or first.own_limit
@@ -65,8 +66,11 @@ def _follow_claim(
 ) -> None:
     """Link the scratch to the --claim folder of an earlier run, because spending in a copy would
     escape the limit there. Raises UsageError, LedgerError and OSError."""
-    link, path = next(filter(Path.is_symlink, used), None), machine.folder.scratch(party.name)
-    if link is None or (training.status.started_at is not None and path.exists()):
+    link, path = (
+        next(filter(file_status.is_symlink, used), None),
+        machine.folder.scratch(party.name),
+    )
+    if link is None or (training.status.started_at is not None and file_status.exists(path)):
         return
     claim = link.resolve(strict=True)
     if training.spec.budget is None and ledger.read(claim).limit is None:
@@ -91,7 +95,7 @@ def _check_ledgers(training: Training, spec: TrainingSpec, machine: Machine) -> 
     try:
         spending = []
         # Round 0 reports a model that is gone.
-        if (model / MANIFEST_FILE).exists() and not spec.only_evaluates:
+        if file_status.exists(model / MANIFEST_FILE) and not spec.only_evaluates:
             manifest = json.loads((model / MANIFEST_FILE).read_bytes())
             schema = (model / SCHEMA_FILE).read_text(encoding="utf-8")
             *history, last = read_global_history(manifest, schema)
@@ -157,7 +161,7 @@ def _list_other_runs(training: Training, machine: Machine) -> list[RunDir]:
     places = {machine.folder.root.parent, machine.scripts}
     if (earlier := _find_earlier(training)) is not None:
         places.add(earlier.root.parent)
-        projects = [place for place in places if (place / MANIFEST).exists()]
+        projects = [place for place in places if file_status.exists(place / MANIFEST)]
         for home in {*projects, *(project.parent for project in projects)}:
             places.update(file.parent for file in home.glob(f"*/{MANIFEST}"))
     found = {path.parent.resolve() for place in places for path in place.glob("*/status.yaml")}
@@ -185,8 +189,12 @@ def _list_scratches(ancestors: Mapping[RunDir, Training | None], party: Particip
         paths.append(run.scratch(party.name))
         if training is not None and party.scratch is not None:
             same = (one for one in training.spec.parties if one.scratch == party.scratch)
-            paths += filter(Path.is_symlink, (run.scratch(one.name) for one in same))
-    return [path for path in paths if path.is_symlink() or os.path.isdir(path / ledger.FOLDER)]
+            paths += filter(file_status.is_symlink, (run.scratch(one.name) for one in same))
+    return [
+        path
+        for path in paths
+        if file_status.is_symlink(path) or os.path.isdir(path / ledger.FOLDER)
+    ]
 
 
 def _is_related(run: RunDir, own: Path, source: Path, training: Training) -> bool:

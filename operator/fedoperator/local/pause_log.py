@@ -12,6 +12,7 @@ import pydantic
 from fedoperator.api.base import truncate_time
 from fedoperator.common.pauses import Pause
 from fedoperator.runtime.run_directory import RunDir
+from fedtrain.common import file_status
 from fedtrain.common.atomic import replace_file
 
 LONGEST_GAP = timedelta(seconds=3)
@@ -35,7 +36,7 @@ class PauseLog:
     def __init__(self, folder: RunDir, now: datetime, warn: Callable[[str], None]) -> None:
         self._file = folder.root / "pauses.json"
         stored = _Stored(alive_at=_LONG_AGO)
-        if self._file.exists():
+        if file_status.exists(self._file):
             try:
                 stored = _Stored.model_validate_json(self._file.read_bytes())
             except OSError, pydantic.ValidationError:

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from fedoperator.api.training import TrainingSpec
+from fedtrain.common import file_status
 from fedtrain.contract.splitting import DATA_FOLDER, KEYS_FOLDER
 
 ANNOTATION = "fedtrain.dev/local-folders"
@@ -30,4 +31,4 @@ def find_secrets(spec: TrainingSpec, folder: Path) -> dict[str, Path]:
 
 
 def _find(names: Iterable[str], parent: Path) -> dict[str, Path]:
-    return {name: (parent / name).resolve() for name in names if (parent / name).is_dir()}
+    return {name: (parent / name).resolve() for name in names if file_status.is_dir(parent / name)}

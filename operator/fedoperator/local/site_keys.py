@@ -13,6 +13,7 @@ from fedoperator.local import validation
 from fedoperator.runtime.gateway import invitation_files
 from fedoperator.runtime.gateway.gateway_process import GatewayProcess, SiteKeys
 from fedoperator.runtime.signals import Signals
+from fedtrain.common import file_status
 
 
 class SiteKeyWatcher:
@@ -28,7 +29,7 @@ class SiteKeyWatcher:
     def poll(self) -> None:
         """Register proposed keys, and follow the file. A fault in it must not end the training."""
         try:
-            if (self._out / invitation_files.PROPOSALS_FILE).exists():
+            if file_status.exists(self._out / invitation_files.PROPOSALS_FILE):
                 self._register()
         except (UsageError, manifest.UnreadableError) as error:
             self._gateway.warn(f"cannot register the keys of invited sites: {error}")

@@ -6,6 +6,7 @@ from typing import Any
 import numpy as np
 
 from fedoperator.common.errors import UsageError
+from fedtrain.common import file_status
 from fedtrain.contract import SCHEMA_FILE
 from fedtrain.files import codecs, modelfiles, schema, tensorfile
 
@@ -43,10 +44,10 @@ def read(path: str | Path) -> StateDict:
                 if info.dtype == "BF16":
                     array = codecs.to_fp32(array)
                 result[name] = array.reshape(info.shape)
-        folder = location if location.is_dir() else location.parent
+        folder = location if file_status.is_dir(location) else location.parent
         schema_path = folder / SCHEMA_FILE
-        if (
-            schema_path.exists()
+        if file_status.exists(
+            schema_path
         ):  # only fedtrain's own models have schema.json, which lists tied names
             for spec in schema.Schema.from_json(tensorfile.read_text(schema_path)).tensors:
                 result |= dict.fromkeys(spec.aliases, result[spec.name])

@@ -26,6 +26,7 @@ from fedoperator.rounds.status.warnings.lasting import Given, LastingWarning
 from fedoperator.verdicts import by_label, gain, gain_text, guarantee, memorization, model_choice
 from fedoperator.verdicts.caveats import list_caveats
 from fedoperator.verdicts.result import Result, find_result
+from fedtrain.common import file_status
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -155,7 +156,7 @@ class Run(abc.ABC):
         if model is None:
             raise UsageError(f"{self.name} has no global model yet; wait for its first round")
         path = self._model_path(model, exchange)
-        if not path.exists():
+        if not file_status.exists(path):
             remedy = "spec.keep.last and spec.keep.best set which models are kept"
             raise UsageError(f"the model of round {model.round} is not at {path}; {remedy}")
         return models.read(path)

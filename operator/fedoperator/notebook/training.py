@@ -15,6 +15,7 @@ from fedoperator.common.yaml_text import dump_yaml
 from fedoperator.notebook import html
 from fedoperator.notebook.local import LocalRun
 from fedoperator.notebook.plain_values import to_plain
+from fedtrain.common import file_status
 
 if TYPE_CHECKING:
     from fedoperator.notebook.cluster import ClusterRun
@@ -135,7 +136,7 @@ class FederatedTraining:
             remedy = "write it like 90s or 10m"
             raise UsageError(f"give_up_after: {give_up_after!r} is not a duration; {remedy}")
         for name, path in (claims or {}).items():
-            if not Path(path).is_dir():
+            if not file_status.is_dir(Path(path)):
                 remedy = "name one that exists"
                 raise UsageError(f"claims[{name!r}]: {path} is not a folder; {remedy}")
         return LocalRun.start(

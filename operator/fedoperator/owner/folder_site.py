@@ -13,6 +13,7 @@ from fedoperator.sites.records import activity_file
 from fedoperator.sites.records.consent import yaml_file
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.folder import ConsentFolder
+from fedtrain.common import file_status
 from fedtrain.common.atomic import replace_file
 from fedtrain.contract import ROSTER_FILE
 
@@ -57,7 +58,7 @@ class FolderSite(Site):
     def read_identity(self, consent: Consent) -> tuple[bytes, bytes]:
         key, roster = (_find_identity(consent) / name for name in (KEY_FILE, ROSTER_FILE))
         try:
-            return key.read_bytes(), roster.read_bytes() if roster.exists() else b""
+            return key.read_bytes(), roster.read_bytes() if file_status.exists(roster) else b""
         except OSError as error:
             raise UsageError(f"cannot read {error.filename}: {error.strerror}") from error
 

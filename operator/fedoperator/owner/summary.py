@@ -34,6 +34,7 @@ from fedoperator.sites.records.results.history import History
 from fedoperator.sites.records.results.lines import describe_choice
 from fedoperator.sites.records.storage import LOG_FILE
 from fedoperator.verdicts import fine_tuned, gain, gain_text, model_choice, next_steps
+from fedtrain.common import file_status
 from fedtrain.common.sizes import format_bytes
 
 _Fields = Iterator[tuple[str, str]]
@@ -66,7 +67,7 @@ def to_json(snapshot: Snapshot) -> dict[str, Any]:
 def _describe_agent(snapshot: Snapshot, folder: RunDir) -> _Fields:
     state = "running" if folder.is_locked else "not running; `fedtrain site run` starts it"
     yield "Agent", state
-    if (folder.root / LOG_FILE).exists():
+    if file_status.exists(folder.root / LOG_FILE):
         yield "Log", str(folder.root / LOG_FILE)
     for path in final_models.list_results(folder.root):
         yield "Result", str(path)
@@ -197,7 +198,7 @@ def describe_sent(consent: Consent) -> str:
 
 
 def _has_ledgers(root: Path) -> bool:
-    return location.is_migrated(root) or (root / "scratch").is_dir()
+    return location.is_migrated(root) or file_status.is_dir(root / "scratch")
 
 
 def renew_ledgers(consent: Consent, folder: RunDir | None) -> Consent:

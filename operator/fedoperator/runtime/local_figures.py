@@ -20,6 +20,7 @@ from fedoperator.verdicts.constant_answer import tally_line
 from fedoperator.verdicts.fine_tuned import OwnScores
 from fedoperator.verdicts.measured import count_records
 from fedtrain import contract
+from fedtrain.common import file_status
 from fedtrain.contract import Role
 
 COLUMNS = ("initial", "alone", "together", "adapted")
@@ -83,7 +84,7 @@ def read_scratch(
     return {
         who: _read_participant(training.spec, home, number, epsilons.get(who))
         for who, home in homes.items()
-        if home.is_dir()
+        if file_status.is_dir(home)
     }
 
 
@@ -111,7 +112,7 @@ def _read_participant(
         for column, line in lines.items()
         if (count := count_records(line.get("samples"), spec.weight.unit, is_recipe=is_recipe))
     }
-    has_model = "adapted" not in errors and model.is_dir()
+    has_model = "adapted" not in errors and file_status.is_dir(model)
     return LocalFigures(
         initial=metrics["initial"],
         alone=metrics["alone"],

@@ -2,17 +2,19 @@
 
 from pathlib import Path
 
+from fedtrain.common import file_status
+
 
 class LogTail:
     """The lines that are added to a log after this object was made."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._offset = path.stat().st_size if path.exists() else 0
+        self._offset = path.stat().st_size if file_status.exists(path) else 0
 
     def read_new_lines(self) -> list[str]:
         """The complete lines that were added to the log since the last call of `read_new_lines`."""
-        if not self._path.exists():
+        if not file_status.exists(self._path):
             return []
         with self._path.open("rb") as log:
             log.seek(self._offset)

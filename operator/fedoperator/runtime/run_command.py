@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from fedoperator.runtime.run_directory import RunDir
+from fedtrain.common import file_status
 from fedtrain.common.atomic import replace_file
 
 _FILE = "command.json"
@@ -20,7 +21,7 @@ def record(folder: RunDir, arguments: Sequence[str]) -> None:
 def describe(folder: RunDir, given: str) -> str:
     """The command that continues the run, in backticks. `given` is the folder as it was typed."""
     file = folder.root / _FILE
-    started = json.loads(file.read_text()) if file.is_file() else {}
+    started = json.loads(file.read_text()) if file_status.is_file(file) else {}
     # The command of a folder that was moved or copied would continue another run.
     if not started.get("arguments") or started["out"] != str(folder.root.resolve()):
         return f"`fedtrain run FILE --out {shlex.quote(given)}` with the same flags as before"

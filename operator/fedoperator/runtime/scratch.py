@@ -11,6 +11,7 @@ from pathlib import Path
 from fedoperator.api.participant import Scratch
 from fedoperator.api.training import TrainingSpec
 from fedoperator.runtime.run_directory import RunDir
+from fedtrain.common import file_status
 from fedtrain.privacy import ledger
 
 Claims = Mapping[str, Path]
@@ -28,7 +29,7 @@ def create(folder: RunDir, participant: str, claim: Scratch | None, claims: Clai
 def link(path: Path, target: Path) -> None:
     """Replace an unused scratch by a link to the folder of a claim."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    if path.exists():
+    if file_status.exists(path):
         path.rmdir()
     path.symlink_to(target)
 
@@ -42,7 +43,7 @@ def find_problems(folder: RunDir, spec: TrainingSpec, claims: Claims) -> Iterato
     """Why a run would lose a scratch or overlook a privacy limit."""
     for party in spec.parties:
         path, target = folder.scratch(party.name), _target(party.scratch, claims)
-        if path.is_symlink() and not path.exists():
+        if file_status.is_symlink(path) and not file_status.exists(path):
             yield (
                 f"{path} links to {path.readlink()}, which no longer exists; restore that directory"
             )
@@ -52,7 +53,7 @@ def find_problems(folder: RunDir, spec: TrainingSpec, claims: Claims) -> Iterato
                 f"omit the flag, or move the files to {target} and remove {path}"
             )
     common = folder.root / "scratch" / ledger.FOLDER
-    if (common / ledger.LIMIT_FILE).exists():
+    if file_status.exists(common / ledger.LIMIT_FILE):
         yield (
             f"{common} has a privacy limit, but each participant of a run has a ledger of its own; "
             f"remove the folder, and set the limit in {folder.scratch('PARTICIPANT')}"
@@ -65,7 +66,7 @@ def find_warnings(folder: RunDir, spec: TrainingSpec, claims: Claims) -> Iterato
     new = [
         participant.name
         for participant in spec.participants
-        if not (paths[participant.name] / ledger.FOLDER / ledger.LEDGER_FILE).exists()
+        if not file_status.exists(paths[participant.name] / ledger.FOLDER / ledger.LEDGER_FILE)
     ]
     if spec.budget is not None and new:
         yield (
@@ -83,4 +84,4 @@ def _target(claim: Scratch | None, claims: Claims) -> Path | None:
 
 
 def is_used(path: Path) -> bool:
-    return path.is_symlink() or (path.exists() and any(path.iterdir()))
+    return file_status.is_symlink(path) or (file_status.exists(path) and any(path.iterdir()))

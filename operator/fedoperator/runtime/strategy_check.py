@@ -8,6 +8,7 @@ from pathlib import Path
 
 from fedoperator.api.training import TrainingSpec
 from fedoperator.resources import containers
+from fedtrain.common import file_status
 from fedtrain.contract import MESSAGE_ENV, Message
 
 TIME_LIMIT = 300
@@ -36,7 +37,7 @@ def find_problems(
         except subprocess.TimeoutExpired:
             yield f"{subject} took more than {TIME_LIMIT} s; do less when its module is imported"
             return
-        message = Message.decode(file.read_text()) if file.exists() else None
+        message = Message.decode(file.read_text()) if file_status.exists(file) else None
     if message is not None:
         yield message.message
     elif ended.returncode:

@@ -6,6 +6,7 @@ The commands write the first file and `fedtrain run` the second, so they need no
 from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
 from fedoperator.runtime.run_directory import RunDir
+from fedtrain.common import file_status
 from fedtrain.common.atomic import replace_file
 
 _REQUEST_FILE = "suspend-request"
@@ -44,4 +45,4 @@ def is_set_in_manifest(folder: RunDir, training: Training) -> bool:
     """Whether the manifest had `suspend: true` when `fedtrain run` last read it."""
     if read_request(folder) is None:  # also the folder of a version without these files
         return training.spec.suspend
-    return (folder.root / _MANIFEST_FILE).exists()
+    return file_status.exists(folder.root / _MANIFEST_FILE)

@@ -12,6 +12,7 @@ from pathlib import Path
 from types import FrameType
 from typing import NoReturn
 
+from fedtrain.common import file_status
 from fedtrain.contract import AggregateTask
 from fedtrain.errors import TryAgain
 
@@ -43,7 +44,9 @@ def enforce(task: AggregateTask, root: Path) -> Iterator[None]:
     """Raise TryAgain (AggregationTimedOut) if the block, in the main thread, takes too long."""
     # The aggregation itself reports a model that is missing.
     files = (root / task.model.path).glob("*.safetensors")
-    seconds = compute_seconds(task, sum(file.stat().st_size for file in files if file.is_file()))
+    seconds = compute_seconds(
+        task, sum(file.stat().st_size for file in files if file_status.is_file(file))
+    )
     old_handler = signal.signal(signal.SIGALRM, _expire)
     # The signal repeats, because cleaning up waits for threads that may be the stuck ones.
     old_timer = signal.setitimer(signal.ITIMER_REAL, seconds, min(seconds, 10.0))

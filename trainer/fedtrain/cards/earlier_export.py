@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 
+from fedtrain.common import file_status
 from fedtrain.contract import HISTORY_FILE
 
 # `model_card` has these names too, but it needs PyYAML, which a plain export does not.
@@ -28,7 +29,7 @@ def check_folder(out: Path, digest: str, *, is_adapter: bool) -> None:
 
 def _describe_remains(out: Path, digest: str, is_adapter: bool) -> str | None:
     card = out / _CARD
-    text = card.read_text(encoding="utf-8", errors="replace") if card.is_file() else ""
+    text = card.read_text(encoding="utf-8", errors="replace") if file_status.is_file(card) else ""
     if (row := _DIGEST_ROW.search(text)) is not None:
         if row[1].strip(" `") != digest:
             return f"{card} describes another model"
@@ -36,9 +37,9 @@ def _describe_remains(out: Path, digest: str, is_adapter: bool) -> str | None:
             return f"{card} describes a whole model, not an adapter"
         if not is_adapter and _ADAPTER_LINE in text.splitlines():
             return f"{card} describes an adapter, not a whole model"
-    if not is_adapter and (out / _ADAPTER_CONFIG).exists():
+    if not is_adapter and file_status.exists(out / _ADAPTER_CONFIG):
         return f"{out / _ADAPTER_CONFIG} would make Transformers load an adapter"
     whole = next(out.glob("model*.safetensors"), None)
-    if is_adapter and whole is not None and (out / HISTORY_FILE).exists():
+    if is_adapter and whole is not None and file_status.exists(out / HISTORY_FILE):
         return f"{whole} belongs to the export of a whole model"
     return None

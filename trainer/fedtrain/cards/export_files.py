@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from fedtrain.common import file_status
 from fedtrain.contract import (
     HEAD_CONFIG_FILE,
     RECIPE_FILE,
@@ -56,7 +57,7 @@ class Export:
     damaged: Sequence[Path]
 
     def has(self, name: str) -> bool:
-        return (self.folder / name).exists()
+        return file_status.exists(self.folder / name)
 
     @property
     def architecture(self) -> str:
@@ -148,7 +149,7 @@ class Export:
     def read_template(self) -> str:
         """The text of the chat templates, to search in. It is empty if there is none."""
         file = self.folder / "chat_template.jinja"
-        if file.exists():
+        if file_status.exists(file):
             return file.read_text(encoding="utf-8", errors="replace")
         return str(read_object(self.folder / "tokenizer_config.json").get("chat_template") or "")
 
@@ -159,7 +160,7 @@ def describe_export(folder: Path, recipe_file: Path | None = None) -> Export:
     adapter = read_object(folder / "adapter_config.json", damaged)
     config = read_object(folder / ("base_config.json" if adapter else "config.json"), damaged)
     recipe_file = recipe_file or folder / RECIPE_FILE
-    stored = read_object(recipe_file, damaged) if recipe_file.exists() else None
+    stored = read_object(recipe_file, damaged) if file_status.exists(recipe_file) else None
     return Export(folder=folder, adapter=adapter, config=config, stored=stored, damaged=damaged)
 
 

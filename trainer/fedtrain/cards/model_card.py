@@ -16,6 +16,7 @@ import yaml
 
 from fedtrain.cards import card_code, card_serving
 from fedtrain.cards.export_files import ModelKind, describe_export
+from fedtrain.common import file_status
 from fedtrain.common.printable import escape_unprintable
 from fedtrain.contract import (
     CHECKED_PARTICIPANTS,
@@ -83,9 +84,9 @@ def write_card(folder: Path, out: Path, origin: TrainingFacts | None, base: str 
     """
     manifest = json.loads((folder / MANIFEST_FILE).read_text(encoding="utf-8"))
     history = _complete_history(folder, out, manifest, origin)
-    if (out / FILE).exists():
+    if file_status.exists(out / FILE):
         return
-    is_adapter = (out / "adapter_model.safetensors").exists()
+    is_adapter = file_status.exists(out / "adapter_model.safetensors")
     card = render_card(
         manifest,
         origin,
@@ -95,7 +96,8 @@ def write_card(folder: Path, out: Path, origin: TrainingFacts | None, base: str 
         code=card_code.choose_code(out, origin.system_prompt if origin else None),
         serving=card_serving.describe_serving(out),
         generates=describe_export(out).kind in (ModelKind.CAUSAL, ModelKind.TEXT_TO_TEXT),
-        is_fine_tuned=(folder / _FINE_TUNING_METRICS).exists() and not manifest.get("accepted"),
+        is_fine_tuned=file_status.exists(folder / _FINE_TUNING_METRICS)
+        and not manifest.get("accepted"),
     )
     (out / FILE).write_text(card, encoding="utf-8")
 
@@ -199,7 +201,7 @@ def _complete_history(
     """The model's trainings. The export's file gets what `origin` knows about the last of them, so
     that later models repeat what this card says."""
     file = out / HISTORY_FILE
-    if not file.exists():
+    if not file_status.exists(file):
         return read_global_history(manifest, (folder / SCHEMA_FILE).read_text(encoding="utf-8"))
     weights, history = decode_history(file.read_text(encoding="utf-8"))
     if origin is not None:
@@ -287,9 +289,11 @@ def _find_base(
 ) -> tuple[str | None, str | None]:
     """The base model's name and revision on the Hub. A folder means nothing to a card's reader."""
     candidates: list[tuple[Any, Any]] = [] if given is None else [given.partition("@")[::2]]
-    path = folder / (HEAD_CONFIG_FILE if (folder / HEAD_CONFIG_FILE).exists() else ADAPTER_CONFIG)
+    path = folder / (
+        HEAD_CONFIG_FILE if file_status.exists(folder / HEAD_CONFIG_FILE) else ADAPTER_CONFIG
+    )
     try:
-        config = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
+        config = json.loads(path.read_text(encoding="utf-8")) if file_status.exists(path) else {}
         candidates.append((config.get("base_model_name_or_path"), config.get("revision")))
     except ValueError, AttributeError:
         pass  # A script may publish any text under this name, and then it names no base model.

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from fedtrain.checkpoint.user_state import ALWAYS, STATE_FILE, TENSORS_FILE, State
+from fedtrain.common import file_status
 from fedtrain.contract import HUB_ENV, SCRATCH_EPHEMERAL_ENV, TRIAL_ENV
 from fedtrain.errors import DataError
 from fedtrain.files.publication import Publication, refresh_path
@@ -171,5 +172,5 @@ def _copy(source: Path, target: Path) -> None:
 def _remove_leftovers(target: Path) -> None:
     """Remove the rest of a pruned state, but not a state that another task has just put there."""
     refresh_path(target / STATE_FILE)
-    if not (target / STATE_FILE).exists():
+    if not file_status.exists(target / STATE_FILE):
         shutil.rmtree(target, ignore_errors=True)

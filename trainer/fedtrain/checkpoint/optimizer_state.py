@@ -23,6 +23,7 @@ from fedtrain.checkpoint import round_state, storage
 from fedtrain.checkpoint.contents import CheckpointContents
 from fedtrain.checkpoint.round_state import RoundState
 from fedtrain.checkpoint.storage import INDEX_FILE, CheckpointError
+from fedtrain.common import file_status
 from fedtrain.contract import ParticipantTask
 from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import ContractError, TryAgain
@@ -98,7 +99,7 @@ class OptimizerState:
             return
         folder = _folder(task, accepted)
         publication.refresh_path(folder / INDEX_FILE)
-        if not self._ranks.broadcast((folder / INDEX_FILE).exists()):
+        if not self._ranks.broadcast(file_status.exists(folder / INDEX_FILE)):
             if self._ranks.rank == 0:
                 log(STATE_LOST.format(*accepted))
             return

@@ -4,6 +4,7 @@ import shutil
 from collections.abc import Mapping
 from pathlib import Path
 
+from fedtrain.common import file_status
 from fedtrain.files import model_config
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE
 
@@ -23,7 +24,7 @@ def read_processor(base: Path, texts: Mapping[str, str]) -> dict[str, str]:
     config = model_config.parse_object(texts.get("config.json") or texts.get(BASE_CONFIG_FILE, ""))
     if config.keys().isdisjoint({"vision_config", "audio_config"}) or texts.keys() & _PROCESSOR:
         return {}
-    files = filter(Path.is_file, (base / name for name in _PROCESSOR))
+    files = filter(file_status.is_file, (base / name for name in _PROCESSOR))
     return {file.name: file.read_text(encoding="utf-8") for file in files}
 
 
@@ -37,7 +38,7 @@ def copy_companions(base: Path, out: Path) -> None:
         (out / name).write_text(text, encoding="utf-8")
     pieces = _list_pieces(texts)
     for name in _SENTENCEPIECE:
-        if pieces and (base / name).is_file() and _has_pieces(base / name, pieces):
+        if pieces and file_status.is_file(base / name) and _has_pieces(base / name, pieces):
             shutil.copyfile(base / name, out / name)
 
 

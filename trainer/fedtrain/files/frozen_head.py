@@ -16,6 +16,7 @@ from typing import Any
 
 import numpy as np
 
+from fedtrain.common import file_status
 from fedtrain.contract import (
     BASE_NAME_ENV,
     BASE_REVISION_ENV,
@@ -109,7 +110,7 @@ def export(
 
 def is_export(folder: Path) -> bool:
     """Whether `export` has written the folder."""
-    return (folder / "labels.json").exists() and (folder / "5_Dense").is_dir()
+    return file_status.exists(folder / "labels.json") and file_status.is_dir(folder / "5_Dense")
 
 
 def find_base(settings: Mapping[str, Any], base: str | None, digest: str | None) -> Path:
@@ -153,7 +154,9 @@ def _write_dense(folder: Path, weight: Array, bias: Array) -> None:
 
 
 def _update(path: Path, changes: dict[str, Any]) -> None:
-    _write(path, (parse_object(path.read_text("utf-8")) if path.exists() else {}) | changes)
+    _write(
+        path, (parse_object(path.read_text("utf-8")) if file_status.exists(path) else {}) | changes
+    )
 
 
 def _write(path: Path, document: object) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from fedtrain.common import file_status
 from fedtrain.contract import MANIFEST_FILE, RECEIPT_FILE, SCHEMA_FILE, SERVING_FILE
 from fedtrain.files import git_lfs
 from fedtrain.files.tensorfile import TensorFileError, read_text
@@ -91,11 +92,11 @@ def read_from_checkpoint(checkpoint: Path) -> dict[str, str]:
 
     Raises TensorFileError if one is a Git LFS pointer.
     """
-    folder = checkpoint if checkpoint.is_dir() else checkpoint.parent
+    folder = checkpoint if file_status.is_dir(checkpoint) else checkpoint.parent
     files: dict[str, str] = {}
     for name in WELL_KNOWN:
         path = folder / name
-        if not path.exists():
+        if not file_status.exists(path):
             continue
         if (pointer := git_lfs.explain_pointer(path)) is not None:
             raise TensorFileError("LfsPointer", pointer)

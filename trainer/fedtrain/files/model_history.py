@@ -7,6 +7,7 @@ import dataclasses
 from collections.abc import Iterable
 from pathlib import Path
 
+from fedtrain.common import file_status
 from fedtrain.contract import (
     HISTORY_FILE,
     MANIFEST_FILE,
@@ -34,7 +35,7 @@ def find_history(weights: Path) -> list[TrainingRecord]:
 
     weights: A file, an index or a folder, as for `open_model`.
     """
-    folder = weights if weights.is_dir() else weights.parent
+    folder = weights if file_status.is_dir(weights) else weights.parent
     try:
         claim = _read_claim(folder)
         if claim is None:
@@ -69,18 +70,18 @@ def write_history(weights: Path, records: Iterable[TrainingRecord], digest: str 
     if digest is None:
         with open_model(weights) as model:
             digest = digest_model(model, "blake3")
-    folder = weights if weights.is_dir() else weights.parent
+    folder = weights if file_status.is_dir(weights) else weights.parent
     text = encode_history(digest, dict.fromkeys(records))
     (folder / HISTORY_FILE).write_text(text, encoding="utf-8")
 
 
 def _read_claim(folder: Path) -> tuple[str, list[TrainingRecord]] | None:
     """What the files in `folder` say: the digest of a model's tensors, and its trainings."""
-    if (folder / MANIFEST_FILE).exists() and (folder / SCHEMA_FILE).exists():
+    if file_status.exists(folder / MANIFEST_FILE) and file_status.exists(folder / SCHEMA_FILE):
         return read_own_history(folder)
-    if (folder / HISTORY_FILE).exists():
+    if file_status.exists(folder / HISTORY_FILE):
         return decode_history(_read(folder / HISTORY_FILE))
-    if (folder / _RECEIVED / MANIFEST_FILE).exists():
+    if file_status.exists(folder / _RECEIVED / MANIFEST_FILE):
         return read_own_history(folder / _RECEIVED)
     return None
 

@@ -16,6 +16,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Self
 
+from fedtrain.common import file_status
 from fedtrain.contract import MODEL_FILE, MODEL_INDEX_FILE
 from fedtrain.files import git_lfs
 from fedtrain.files.digest import Digest, new_hash, tensor_tiles
@@ -79,7 +80,7 @@ def open_model(path: str | os.PathLike[str], *, links: bool = False) -> ModelFil
     its target. Raises TensorFileError if the model is missing or invalid.
     """
     place = Path(path)
-    if place.is_dir():
+    if file_status.is_dir(place):
         whole = place / MODEL_FILE
         place = whole if os.path.lexists(whole) else place / MODEL_INDEX_FILE
         if not os.path.lexists(place):

@@ -7,6 +7,8 @@ from typing import Any
 
 from transformers import AutoTokenizer
 
+from fedtrain.common import file_status
+
 _FILES = (
     *("tokenizer.json", "tokenizer_config.json", "special_tokens_map.json", "added_tokens.json"),
     *("vocab.json", "vocab.txt", "merges.txt", "tekken.json"),
@@ -25,18 +27,20 @@ def restore_files(base: Path, out: Path) -> None:
     A chat template that was added to a base model without one is kept.
     """
     required = (folder / name for folder in (base, out) for name in _FILES[:2])
-    if not all(map(Path.is_file, required)):
+    if not all(map(file_status.is_file, required)):
         return
     (original, own_template), (exported, template) = _describe(base), _describe(out)
-    is_added = own_template is None and (out / _TEMPLATE).is_file()
+    is_added = own_template is None and file_status.is_file(out / _TEMPLATE)
     if original != exported or (template != own_template and not is_added):
         return
     # A processor reads its template only from a file of its own.
-    has_processor = (out / "processor_config.json").is_file() or (base / _OLD_TEMPLATE).is_file()
-    keeps_template = is_added or (has_processor and not (base / _TEMPLATE).is_file())
+    has_processor = file_status.is_file(out / "processor_config.json") or file_status.is_file(
+        base / _OLD_TEMPLATE
+    )
+    keeps_template = is_added or (has_processor and not file_status.is_file(base / _TEMPLATE))
     for name in _FILES if keeps_template else (*_FILES, _TEMPLATE):
         (out / name).unlink(missing_ok=True)
-        if (base / name).is_file():
+        if file_status.is_file(base / name):
             shutil.copyfile(base / name, out / name)
 
 

@@ -31,6 +31,7 @@ from transformers.utils.hub import cached_files
 
 from fedtrain import compat, export
 from fedtrain.cards import earlier_export
+from fedtrain.common import file_status
 from fedtrain.contract import BASE_FILES, MANIFEST_FILE, MODEL_FILE, SCHEMA_FILE, base_digest
 from fedtrain.distributed.collective import SingleRank
 from fedtrain.errors import ContractError
@@ -228,7 +229,7 @@ def _save_blocks(merger: BlockMerger, settings: Any, base: Path, out: Path, dtyp
             part.dtype = kind
     settings.save_pretrained(out)
     _rewrite_config(out)
-    if (base / "generation_config.json").is_file():
+    if file_status.is_file(base / "generation_config.json"):
         shutil.copyfile(base / "generation_config.json", out / "generation_config.json")
 
 
@@ -257,7 +258,7 @@ def _load_base(adapter: Path, config: Any) -> tuple[Any, set[str]]:
     if stored is not None and stored["quant_method"] == "mxfp4":
         compat.require_version("transformers", "5.24", "merges into MXFP4 weights wrongly")
     quantization = None
-    if (adapter / BASE_CONFIG_FILE).exists():
+    if file_status.exists(adapter / BASE_CONFIG_FILE):
         settings, recorded = read_trained_config(adapter)
         quantization = None if stored else read_quantization(recorded)
     kind = _find_class(settings)

@@ -10,7 +10,7 @@ from typing import Any
 import peft
 import transformers
 
-from fedtrain.common import installation
+from fedtrain.common import file_status, installation
 from fedtrain.common.sizes import format_bytes
 from fedtrain.contract import SCHEMA_FILE
 from fedtrain.files import base_fingerprint
@@ -61,13 +61,13 @@ def choose_method(model: Path, weights: Path | None) -> MergeMethod:
 
 
 def _plan_blocks(model: Path, weights: Path | None) -> MergePlan:
-    if not (model / CONFIG_FILE).exists():
+    if not file_status.exists(model / CONFIG_FILE):
         raise NeedsWholeModel("it has no adapter, so Transformers saves it again")
     config = peft.PeftConfig.from_pretrained(str(model))
     require_plain_lora(config)
     if weights is None:
         raise NeedsWholeModel("no safetensors files of the base model were found")
-    if not (model / BASE_CONFIG_FILE).exists():
+    if not file_status.exists(model / BASE_CONFIG_FILE):
         raise NeedsWholeModel(f"the adapter has no {BASE_CONFIG_FILE}")
     declared = transformers.AutoConfig.from_pretrained(weights, trust_remote_code=False)
     settings, recorded = read_trained_config(model)

@@ -7,6 +7,7 @@ import termios
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
+from fedtrain.common import file_status
 from fedtrain.contract import ROSTER_FILE
 from fedtrain.errors import ContractError
 from fedtrain.identity import roster_text
@@ -69,7 +70,7 @@ def main(arguments: Sequence[str] | None = None, ask: Callable[[str], str] = inp
 def _make_key(name: str) -> None:
     """Write a secret key to NAME.key, for this user only, and its public key to NAME.pub."""
     key, secret, public = SecretKey.generate(name), Path(f"{name}.key"), Path(f"{name}.pub")
-    if secret.exists() or public.exists():
+    if file_status.exists(secret) or file_status.exists(public):
         raise KeysError(
             f"{secret} or {public} already exists; move it away (a new key needs a new roster)"
         )
@@ -149,7 +150,7 @@ def _accept_roster(options: argparse.Namespace, ask: Callable[[str], str]) -> No
 
 def _compare_with_folder(new: ParticipantIdentity, folder: Path) -> Iterator[str]:
     """What would change in a folder that has an identity already."""
-    if not (folder / ROSTER_FILE).exists():
+    if not file_status.exists(folder / ROSTER_FILE):
         return
     try:
         old = ParticipantIdentity.read(folder)

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from fedtrain.common import file_status
 from fedtrain.contract import LINEAGE_FOLDER, MANIFEST_FILE
 from fedtrain.files.digest import digest_bytes
 from fedtrain.files.manifest import Manifest
@@ -142,5 +143,5 @@ def _check_link(previous: LineageStep, step: LineageStep) -> None:
 def _check_not_replaced(step: LineageStep, models: Path) -> None:
     """Reject another model in the folder of `step`, whose own manifest was moved elsewhere."""
     file = models / str(step.manifest.round) / str(step.manifest.n) / MANIFEST_FILE
-    if file != step.file and file.exists():
+    if file != step.file and file_status.exists(file):
         raise LineageError(f"{file} was changed: the lineage leads to {step.file} instead")

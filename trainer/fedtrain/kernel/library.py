@@ -15,6 +15,7 @@ from pathlib import Path
 
 import numpy as np
 
+from fedtrain.common import file_status
 from fedtrain.common.job_log import log
 from fedtrain.kernel import compiler, quantize
 from fedtrain.kernel.compiler import LIBRARY
@@ -132,7 +133,7 @@ class Kernel:
 def load_kernel() -> Kernel | None:
     """Load the compiled C library at the first call; return None if numpy must do its work."""
     named = os.environ.get("FEDTRAIN_KERNEL")
-    if named == "" or (named is None and not LIBRARY.exists()):
+    if named == "" or (named is None and not file_status.exists(LIBRARY)):
         return None
     path = LIBRARY if named is None else Path(named).absolute()
     try:

@@ -11,6 +11,7 @@ from typing import Any
 
 import torch
 
+from fedtrain.common import file_status
 from fedtrain.errors import ContractError
 from fedtrain.models.frozen_parameters import BaseParameter
 from fedtrain.models.sharding import is_sharded
@@ -70,5 +71,5 @@ def _list_configs(source: str) -> list[Path]:
     from huggingface_hub.constants import HF_HUB_CACHE
 
     cached = Path(HF_HUB_CACHE, f"models--{source.replace('/', '--')}", "snapshots")
-    folders = [Path(source)] if Path(source).is_dir() else cached.glob("*")
-    return [file for folder in folders if (file := folder / "config.json").is_file()]
+    folders = [Path(source)] if file_status.is_dir(Path(source)) else cached.glob("*")
+    return [file for folder in folders if file_status.is_file(file := folder / "config.json")]

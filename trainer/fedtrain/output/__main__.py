@@ -7,7 +7,7 @@ from pathlib import Path
 
 from fedtrain import contract
 from fedtrain.aggregation import entrypoint
-from fedtrain.common import installation
+from fedtrain.common import file_status, installation
 from fedtrain.common.short_process import forbid_hub_kernels
 from fedtrain.errors import ContractError
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE
@@ -47,7 +47,9 @@ def _require_modules(task: contract.OutputTask, root: Path, *, is_pod: bool) -> 
 
 
 def _is_quantized(config: Path) -> bool:
-    settings = parse_object(config.read_text(encoding="utf-8")) if config.exists() else {}
+    settings = (
+        parse_object(config.read_text(encoding="utf-8")) if file_status.exists(config) else {}
+    )
     return (settings.get("quantization_config") or {}).get("quant_method") == "bitsandbytes"
 
 

@@ -9,6 +9,7 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
+from fedtrain.common import file_status
 from fedtrain.common.sizes import format_bytes
 from fedtrain.contract import (
     HEAD_CONFIG_FILE,
@@ -38,7 +39,7 @@ def check_output(task: OutputTask, root: Path, claim: Path, base: str | None) ->
     with writer.explain_failures(task):
         target = claim / task.path
         volume.require_free(task, target)
-        folder = next(parent for parent in target.parents if parent.exists())
+        folder = next(parent for parent in target.parents if file_status.exists(parent))
         with volume.stage(task, folder) as staging:
             doubts = [*_try_writing(task, folder), *_try_model(task, model, base, folder, staging)]
     result = {"verdict": doubts[0][0] if doubts else OUTPUT_CHECKED}
@@ -113,10 +114,10 @@ def _find_weights(task: OutputTask, model: Path | None, base: str | None) -> Pat
     """The folder whose tensors make up most of the output, or None if nothing names one."""
     if model is None:
         return Path(base) if base and task.merge else None
-    if task.merge and (model / CONFIG_FILE).exists():
+    if task.merge and file_status.exists(model / CONFIG_FILE):
         base = base or adapter_config.get_base((model / CONFIG_FILE).read_text(encoding="utf-8"))
         return _find_cached(base) if base else None
-    if (model / HEAD_CONFIG_FILE).exists():
+    if file_status.exists(model / HEAD_CONFIG_FILE):
         return Path(base) if base else None
     return model
 
@@ -125,7 +126,7 @@ def _find_cached(name: str) -> Path:
     """The folder of a model that a script has loaded by its name, if the cache has it."""
     import huggingface_hub
 
-    if Path(name).is_absolute() or Path(name).is_dir():
+    if Path(name).is_absolute() or file_status.is_dir(Path(name)):
         return Path(name)
     config = huggingface_hub.try_to_load_from_cache(name, "config.json")
     return Path(config).parent if isinstance(config, str) else Path(name)

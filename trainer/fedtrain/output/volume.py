@@ -15,7 +15,7 @@ import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
-from fedtrain.common import atomic
+from fedtrain.common import atomic, file_status
 from fedtrain.contract import OUTPUT_EXISTS, OUTPUT_RECEIPT_FILE, TEMPORARY_PREFIX, OutputTask
 from fedtrain.errors import ContractError
 from fedtrain.files import publication
@@ -36,7 +36,9 @@ def is_written(task: OutputTask, target: Path) -> bool:
     """Whether an earlier attempt has published the output. Raises if something else is there."""
     publication.refresh_path(target)
     has_receipt = publication.read_receipt(target, OUTPUT_RECEIPT_FILE) == build_receipt(task)
-    if has_receipt and all((target / name).exists() for name in _list_copied(task, target)):
+    if has_receipt and all(
+        file_status.exists(target / name) for name in _list_copied(task, target)
+    ):
         return True
     require_free(task, target)
     return False
@@ -48,7 +50,9 @@ def require_free(task: OutputTask, target: Path) -> None:
     if not os.path.lexists(target):
         return
     own = {_name_list(task), *_list_copied(task, target)}
-    if target.is_dir() and all(str(path.relative_to(target)) in own for path in target.rglob("*")):
+    if file_status.is_dir(target) and all(
+        str(path.relative_to(target)) in own for path in target.rglob("*")
+    ):
         return
     message = (
         f"{task.path} on the claim {task.claim} already has other files, which are never "
@@ -101,7 +105,7 @@ def remove_leftovers(task: OutputTask, folder: Path) -> None:
 
 def publish(task: OutputTask, staging: Path, target: Path) -> None:
     """Make `target` from the folder of `stage`, which has all files and the receipt."""
-    if not (staging / OUTPUT_RECEIPT_FILE).exists():
+    if not file_status.exists(staging / OUTPUT_RECEIPT_FILE):
         # A later attempt has removed the folder, and the export has created it again.
         raise FileNotFoundError(errno.ENOENT, "a later attempt has taken over", str(staging))
     _remove_unfinished(task, target)
@@ -133,12 +137,12 @@ def _list_copied(task: OutputTask, target: Path) -> list[str]:
 
 
 def _remove_unfinished(task: OutputTask, target: Path) -> None:
-    if not (target / _name_list(task)).exists():
+    if not file_status.exists(target / _name_list(task)):
         return
     require_free(task, target)
     (target / OUTPUT_RECEIPT_FILE).unlink(missing_ok=True)
     for path in list(target.iterdir()):
-        if path.is_dir():
+        if file_status.is_dir(path):
             publication.remove(path)
         elif path.name != _name_list(task):
             path.unlink()
@@ -155,7 +159,7 @@ def _copy(task: OutputTask, staging: Path, target: Path) -> None:
         listing.flush()
         publication.sync(listing)
     for name in names:
-        if (staging / name).is_dir():
+        if file_status.is_dir(staging / name):
             (target / name).mkdir()
             continue
         # A bucket takes each file once, from its first byte to its last.

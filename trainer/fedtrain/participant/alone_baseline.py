@@ -21,6 +21,7 @@ from fedtrain.aggregation.lora import svd
 from fedtrain.checkpoint import round_state
 from fedtrain.checkpoint.round_state import RoundState, RoundStateWriter, SavedTensors
 from fedtrain.checkpoint.user_state import STATE_FILE, State
+from fedtrain.common import file_status
 from fedtrain.contract import ALONE_LABEL, ParticipantTask, Role
 from fedtrain.distributed.collective import Ranks
 from fedtrain.errors import ContractError, DataError, TryAgain
@@ -76,7 +77,7 @@ def drop_other_progress(task: ParticipantTask, ranks: Ranks, digest: Callable[[]
     file = round_state.participant_folder(task) / _DATA_FILE
     with round_state.scratch_errors("StateUnreadable"):
         publication.refresh_path(file)
-        noted = set(file.read_text().split()) if file.exists() else set()
+        noted = set(file.read_text().split()) if file_status.exists(file) else set()
     if ranks.broadcast(noted) and noted != {digest()} and ranks.rank == 0:
         with round_state.scratch_errors("ScratchNotWritable"):
             for folder in file.parent.glob("*/"):

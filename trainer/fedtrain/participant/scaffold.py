@@ -20,6 +20,7 @@ from pathlib import Path
 import numpy as np
 
 from fedtrain.checkpoint.round_state import RoundState
+from fedtrain.common import file_status
 from fedtrain.contract import SERVER_FILE, ModelRef, split_digest
 from fedtrain.errors import TryAgain
 from fedtrain.files.digest import Digest, algorithm_of, new_hash
@@ -112,7 +113,7 @@ class ControlVariates:
             server = own = None
             try:
                 if split_digest(self._model.digest)[1] is not None:
-                    server = open_model(index if index.exists() else whole)
+                    server = open_model(index if file_status.exists(index) else whole)
                     opened.enter_context(server)
             except (OSError, TensorFileError) as error:
                 raise TryAgain("BaseUnreadable", f"{self._model.path}: {error}") from error

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import numpy as np
 
-from fedtrain.common import atomic
+from fedtrain.common import atomic, file_status
 from fedtrain.contract import (
     MANIFEST_FILE,
     MODEL_FILE,
@@ -59,7 +59,7 @@ def rebuild_model(
     staged = new / f"{TEMPORARY_PREFIX}{MODEL_FILE}"
     with ExitStack() as opened:
         with blame(DamagedModel, old):
-            if old.is_symlink() or not old.is_dir():
+            if file_status.is_symlink(old) or not file_status.is_dir(old):
                 raise ValueError("it is missing, or a link rather than a folder")
             texts = _read_texts(old if patches else new, manifest, patches)
             schema = Schema.from_json(texts[SCHEMA_FILE])

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from pathlib import Path
 
+from fedtrain.common import file_status
 from fedtrain.contract import HISTORY_FILE, normalize_label
 from fedtrain.errors import ContractError
 from fedtrain.files import frozen_head
@@ -27,9 +28,11 @@ def check_head_is_kept(folder: Path, classes: Sequence[str], *, freezes_base: bo
 
 def _read_classes(folder: Path) -> set[str]:
     configs = [
-        path for name in ("config.json", BASE_CONFIG_FILE) if (path := folder / name).exists()
+        path
+        for name in ("config.json", BASE_CONFIG_FILE)
+        if file_status.exists(path := folder / name)
     ]
-    if not (configs and (folder / HISTORY_FILE).exists()):
+    if not (configs and file_status.exists(folder / HISTORY_FILE)):
         return set()
     names = parse_object(configs[0].read_text("utf-8")).get("id2label") or {}
     return {normalize_label(str(name)) for name in names.values()}

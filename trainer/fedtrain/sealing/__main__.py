@@ -12,6 +12,7 @@ from pathlib import Path
 from types import FrameType
 from typing import NoReturn
 
+from fedtrain.common import file_status
 from fedtrain.contract import (
     DEFAULT_MESSAGE_PATH,
     HUB_ENV,
@@ -56,7 +57,7 @@ def main() -> int:
     if code is not Exit.OK:
         log(f"{message.reason}: {message.message}")
     path = Path(os.environ.get(MESSAGE_ENV, DEFAULT_MESSAGE_PATH))
-    if path.exists() or MESSAGE_ENV in os.environ:
+    if file_status.exists(path) or MESSAGE_ENV in os.environ:
         path.write_bytes(message.encode())
     return int(code)
 

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import numpy as np
 
-from fedtrain.common import atomic, mounts
+from fedtrain.common import atomic, file_status, mounts
 from fedtrain.contract import (
     OPENING_LABEL,
     SCHEMA_FILE,
@@ -164,12 +164,12 @@ def _record_opened(record: Path, digest: str) -> None:
     Raises ContractError (SetChanged) if the key holder has opened another set in this round.
     """
     try:
-        if not record.exists():
+        if not file_status.exists(record):
             _create_record(record, digest)
         # Flush even if the record exists, because its writer may have been killed before it could.
         atomic.sync_folder(record.parent)
         atomic.sync_folder(record.parent.parent)
-        first = (record / _DIGEST_FILE if record.is_dir() else record).read_text()
+        first = (record / _DIGEST_FILE if file_status.is_dir(record) else record).read_text()
     except OSError as error:
         # Not the text of `commit`, which advises to remove what is in the way.
         cause = os.strerror(error.errno) if error.errno else error

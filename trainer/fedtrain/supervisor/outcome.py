@@ -17,7 +17,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from types import TracebackType
 
-from fedtrain.common import atomic
+from fedtrain.common import atomic, file_status
 from fedtrain.contract import OUTCOME_ENV, Exit, Message, Role
 from fedtrain.errors import FedtrainError
 from fedtrain.log import PREFIX
@@ -75,7 +75,7 @@ class Outcome:
         if prefix is None:
             return
         path = Path(f"{prefix}.{self.rank}")
-        if not overwrite and path.exists():
+        if not overwrite and file_status.exists(path):
             return
         with contextlib.suppress(OSError):
             atomic.replace_file(path, json.dumps(asdict(self)))
@@ -124,19 +124,19 @@ def _mark(suffix: str) -> None:
 
 
 def was_published(prefix: Path) -> bool:
-    return Path(f"{prefix}{_PUBLISHED}").exists()
+    return file_status.exists(Path(f"{prefix}{_PUBLISHED}"))
 
 
 def was_ready(prefix: Path | None) -> bool:
-    return prefix is not None and Path(f"{prefix}{_READY}").exists()
+    return prefix is not None and file_status.exists(Path(f"{prefix}{_READY}"))
 
 
 def is_unsaved(prefix: Path | None) -> bool:
-    return prefix is not None and Path(f"{prefix}{_UNSAVED}").exists()
+    return prefix is not None and file_status.exists(Path(f"{prefix}{_UNSAVED}"))
 
 
 def had_budget(prefix: Path | None) -> bool:
-    return prefix is not None and Path(f"{prefix}{_BUDGET}").exists()
+    return prefix is not None and file_status.exists(Path(f"{prefix}{_BUDGET}"))
 
 
 def from_exception(error: BaseException, rank: int) -> Outcome:

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from fedtrain.common import file_status
 from fedtrain.contract import OUTCOME_ENV, RESULT_WARNINGS, WARNING_KEY
 from fedtrain.log import log
 
@@ -35,4 +36,4 @@ def collect(result: Mapping[str, Any], prefix: Path | str | None) -> dict[str, A
 def _list_reasons(prefix: Path | str | None) -> list[str]:
     if prefix is None:
         return []
-    return [reason for reason in RESULT_WARNINGS if Path(f"{prefix}-{reason}").exists()]
+    return [reason for reason in RESULT_WARNINGS if file_status.exists(Path(f"{prefix}-{reason}"))]

@@ -20,6 +20,7 @@ from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import findings
 from fedoperator.verdicts.caveats import list_caveats
 from fedoperator.verdicts.result import Result, find_result
+from fedtrain.common import file_status
 
 DESCRIPTION = """\
 Compare two trainings: first their results, then the spec fields that differ, and then each round's
@@ -165,7 +166,11 @@ def _load_side(given: str, options: argparse.Namespace) -> Side:
 
 def _is_file(given: str) -> bool:
     try:
-        return given == "-" or Path(given).is_file() or given.endswith((".yaml", ".yml", ".json"))
+        return (
+            given == "-"
+            or file_status.is_file(Path(given))
+            or given.endswith((".yaml", ".yml", ".json"))
+        )
     except OSError, ValueError:
         return False
 

@@ -27,7 +27,7 @@ from fedoperator.sites.records.results import final_models
 from fedoperator.verdicts import fine_tuned
 from fedoperator.verdicts.result import describe_unranked, find_scores
 from fedtrain.cards import model_card, recipe_file
-from fedtrain.common import installation
+from fedtrain.common import file_status, installation
 from fedtrain.contract import HEAD_CONFIG_FILE, MANIFEST_FILE, TrainingFacts
 
 DESCRIPTION = """\
@@ -227,7 +227,7 @@ def _needs_base(model: Path, options: argparse.Namespace) -> bool:
 def _find_base(run_dir: RunDir, model: Path, options: argparse.Namespace) -> Path | None:
     if options.base is not None or (_is_adapter(model) and not options.loads_base):
         return None
-    if run_dir.base().is_dir():
+    if file_status.is_dir(run_dir.base()):
         return run_dir.base()
     return run_dir.find_claimed_base() if options.loads_base else None
 
@@ -236,7 +236,7 @@ def _download_base(found: ClusterSource, model: Path, options: argparse.Namespac
     if not _needs_base(model, options) or not base_download.is_available(found):
         return None
     out = model.with_name("base")
-    needs_weights = _is_adapter(model) or (model / HEAD_CONFIG_FILE).exists()
+    needs_weights = _is_adapter(model) or file_status.exists(model / HEAD_CONFIG_FILE)
     try:
         base_download.copy(found, out, options.image, with_weights=needs_weights)
     except UsageError as error:
@@ -255,7 +255,7 @@ def _check_packages(options: argparse.Namespace) -> None:
 
 
 def _is_adapter(folder: Path) -> bool:
-    return (folder / model_card.ADAPTER_CONFIG).exists()
+    return file_status.exists(folder / model_card.ADAPTER_CONFIG)
 
 
 def _locate_result(folder: Path, options: argparse.Namespace) -> Located:
@@ -296,7 +296,7 @@ def model_folder(given: Path) -> Path:
     """Like `last_model`, but raises UsageError unless the result contains a global model."""
     folder = last_model(given)
     try:
-        there = (folder / MANIFEST_FILE).exists()
+        there = file_status.exists(folder / MANIFEST_FILE)
     except OSError, ValueError:  # `given` is not a possible file name
         there = False
     if not there:
@@ -315,7 +315,7 @@ def last_model(given: Path) -> Path:
     # This needs no training.yaml, which a copy of a run may lack.
     status = given / "status.yaml"
     try:
-        if not status.exists():
+        if not file_status.exists(status):
             return given
         stored = yaml.safe_load(status.read_text())
         model = stored["result"]["model"] if "result" in stored else stored["globalModel"]

@@ -20,6 +20,7 @@ from fedoperator.common.formatting import format_score
 from fedoperator.local import console as console
 from fedoperator.report.text import result_text
 from fedoperator.verdicts import findings, result
+from fedtrain.common import file_status
 
 _SHORT_DIGEST = len("blake3:") + 12
 
@@ -145,7 +146,7 @@ def list_models(
         nbytes, kept = None, "yes"
         if isinstance(found, LocalSource):
             folder = (found.folder.exchange / model.path).parent
-            sizes = [p.stat().st_size for p in folder.glob("*") if p.is_file()]
+            sizes = [p.stat().st_size for p in folder.glob("*") if file_status.is_file(p)]
             nbytes, kept = sum(sizes), "yes" if sizes else "no"
         elif last is not None and model.round <= last.round - training.spec.keep.last:
             kept = "best" if model.round in best else "no"

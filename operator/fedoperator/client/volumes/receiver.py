@@ -49,7 +49,8 @@ def hash_file(path: Path) -> Any:
 
 def has_ledger(root: Path) -> bool:
     """Whether the folder is a participant's scratch with a privacy ledger or a limit."""
-    return any((root / "privacy" / name).exists() for name in ("lock", "ledger.json"))
+    folder = root / "privacy"
+    return folder.is_dir() and not {"lock", "ledger.json"}.isdisjoint(os.listdir(folder))
 
 
 def compare(root: Path, entries: Entries, below: str = "") -> Iterator[tuple[str, bool]]:

@@ -14,6 +14,7 @@ from fedoperator.client.volumes import receiver
 from fedoperator.client.volumes.pod_exec import ExecError, ExecStream, Execute
 from fedoperator.common.errors import UsageError
 from fedtrain import contract
+from fedtrain.common import file_status
 
 Report = Callable[[int, int], None]
 """Takes the bytes that are done, and their total."""
@@ -55,7 +56,7 @@ def scan_folder(path: Path, report: Report) -> Folder:
     entries: dict[str, File | None] = {}
     try:
         found = list(_walk(path, ()))
-        done, total = 0, sum(one.stat().st_size for one in found if one.is_file())
+        done, total = 0, sum(one.stat().st_size for one in found if file_status.is_file(one))
         for one in found:
             name, status, digest = one.relative_to(path).as_posix(), one.stat(), hashlib.sha256()
             if stat.S_ISDIR(status.st_mode):
@@ -81,9 +82,9 @@ def _walk(folder: Path, parents: tuple[Path, ...]) -> Iterator[Path]:
         if path.parts[-2:] == (".cache", "huggingface"):  # `hf download` notes its times there
             continue
         yield path
-        if path.is_dir():
+        if file_status.is_dir(path):
             yield from _walk(path, (*parents, folder.resolve()))
-        elif not path.is_file():
+        elif not file_status.is_file(path):
             raise UsageError(f"{path} is a broken link or a special file; remove it")
 
 

@@ -9,6 +9,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records.ledger import location, logged_spending, spent
 from fedoperator.sites.records.ledger.location import Location
+from fedtrain.common import file_status
 from fedtrain.privacy import ledger
 
 
@@ -33,10 +34,14 @@ def find_place(given: Path) -> Location | Path:
     """What to pass to `read_spent`. Raises UsageError as `resolve_existing` does."""
     if (site := find_site_ledger(given)) is None:
         return _check_folder(given)
-    if site.name != DEFAULT_LEDGER and not site.shared_folder.is_dir():
+    if site.name != DEFAULT_LEDGER and not file_status.is_dir(site.shared_folder):
         names = ", ".join(one.name for one in location.list_ledgers(site.root))
         unknown = f"the site has no privacy ledger named {site.name}; its ledgers: {names}"
-    elif site.part and not (site.folder.is_dir() or site.old_folder.is_dir() or given.is_dir()):
+    elif site.part and not (
+        file_status.is_dir(site.folder)
+        or file_status.is_dir(site.old_folder)
+        or file_status.is_dir(given)
+    ):
         unknown = f"{given} is not a directory, nor one of the site's ledgers"
     else:
         return site
@@ -67,7 +72,7 @@ def _check_folder(given: Path) -> Path:
         out = folder if _is_out(folder) else folder.parent
         right = out / "scratch" / "PARTICIPANT" if _is_run(out) else out / "scratch"
         raise UsageError(f"{given} is not a ledger directory; use {right}")
-    if not folder.is_dir():
+    if not file_status.is_dir(folder):
         raise UsageError(
             f"{given} is not a directory; pass a scratch directory or a site's ledger. At a "
             "new site, start the agent once to create it (without --yes, it runs nothing)"
@@ -81,7 +86,7 @@ def resolve_for_limit(given: Path, *, is_claim: bool) -> Path:
     if (site := find_site_ledger(given)) is not None and not site.part:
         ledger.mark_site(site.folder)
     folder = resolve_existing(given)
-    has_trained = any((folder / ledger.FOLDER / n).exists() for n in _WRITTEN_BY_TRAININGS)
+    has_trained = any(file_status.exists(folder / ledger.FOLDER / n) for n in _WRITTEN_BY_TRAININGS)
     if is_claim or has_trained or folder == Path(SCRATCH_PATH) or ledger.find_site(folder):
         return folder
     if folder.name == "scratch" and _is_unused(folder.parent):
@@ -113,11 +118,13 @@ _WRITTEN_BY_TRAININGS = (
 
 def _is_out(folder: Path) -> bool:
     """Whether an agent or `fedtrain run` keeps its files in the folder."""
-    return RunDir(folder).children.is_dir() and RunDir(folder).exchange.is_dir()
+    return file_status.is_dir(RunDir(folder).children) and file_status.is_dir(
+        RunDir(folder).exchange
+    )
 
 
 def _is_run(folder: Path) -> bool:
-    return (folder / "training.yaml").exists()
+    return file_status.exists(folder / "training.yaml")
 
 
 def _is_unused(folder: Path) -> bool:

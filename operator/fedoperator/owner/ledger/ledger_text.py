@@ -8,6 +8,7 @@ from pathlib import Path
 from fedoperator.common.formatting import format_ranges, pluralize
 from fedoperator.sites.records.ledger import charged_data, location, spending
 from fedoperator.sites.records.results.history import History
+from fedtrain.common import file_status
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import Ledger, LedgerLine, SharedUpdate, gaps
 from fedtrain.privacy.ledger.files import find_account
@@ -96,7 +97,7 @@ def describe_other_ledgers(place: location.Location | Path) -> Iterator[str]:
     for other in location.list_ledgers(place.root):
         if other.name in linked:
             yield f"The total includes the ledger {other.name}, which has some of the same data."
-        elif other.name != place.name and other.shared_folder.is_dir():
+        elif other.name != place.name and file_status.is_dir(other.shared_folder):
             yield f"The ledger {other.name} is counted separately; see `--ledger {other.name}`."
 
 

@@ -26,7 +26,7 @@ from fedoperator.sites.agent.transport.trust import Trust
 from fedoperator.sites.records.audit import decisions
 from fedoperator.sites.records.audit import log as audit_log
 from fedoperator.sites.records.consent.roster_check import UNSIGNED_FILE
-from fedtrain.common import installation
+from fedtrain.common import file_status, installation
 from fedtrain.common.atomic import replace_file, sync_folder
 
 Part = Literal["agent", "identity", "joining"]
@@ -55,7 +55,7 @@ class KeyFolder:
 
     def read(self, part: Part, name: str) -> str | None:
         path = self.locate(part) / name
-        return path.read_text(errors="replace") if path.exists() else None
+        return path.read_text(errors="replace") if file_status.exists(path) else None
 
     def write(self, part: Part, files: Mapping[str, str | None]) -> None:
         self.locate(part).mkdir(mode=0o700, exist_ok=True)

@@ -11,6 +11,7 @@ from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.steps import TaskState
 from fedoperator.sites.agent.transport.meter import TransferStatus
 from fedoperator.sites.records import base_cache, storage
+from fedtrain.common import file_status
 from fedtrain.contract import Role, is_only_acknowledged
 
 
@@ -60,7 +61,7 @@ def observe_base(agent: Agent, offer: Offer) -> Stock:
         is_verified = stats is not None and stats == base_cache.stat_files(path)
     except OSError:  # the owner is removing the model
         is_verified = False
-    return Stock(lacks_base=not is_verified, has_cached_base=path.exists())
+    return Stock(lacks_base=not is_verified, has_cached_base=file_status.exists(path))
 
 
 def _observe_downloads(agent: Agent, offer: Offer) -> Stock:

@@ -13,6 +13,7 @@ from fedoperator.protocol.listing import Listing
 from fedoperator.rounds.observed import KEY_HOLDER_RESTORED, Problem
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.records import restores
+from fedtrain.common import file_status
 from fedtrain.common.atomic import replace_file, sync_folder
 from fedtrain.contract import ParticipantTask, Receipt, Role
 
@@ -36,7 +37,7 @@ def record_opening(root: Path, task: ParticipantTask, receipt: str) -> Problem |
         return RESTORED
     digest = str(Receipt.from_json(receipt).base)
     path = root / FOLDER / f"{task.uid}-{task.round}"
-    if not path.exists():
+    if not file_status.exists(path):
         path.parent.mkdir(exist_ok=True)
         sync_folder(root)
         replace_file(path, digest, durable=True)

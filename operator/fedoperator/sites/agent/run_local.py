@@ -33,6 +33,7 @@ from fedoperator.sites.records import account, join_options, storage
 from fedoperator.sites.records.consent.roster_check import IdentityFolder
 from fedoperator.sites.records.consent.script_digests import SiteScripts
 from fedtrain import contract
+from fedtrain.common import file_status
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -210,7 +211,7 @@ def _recall_options(options: SiteOptions, root: Path) -> SiteOptions:
     if options.url not in (None, known.url):  # the gateway has moved
         join_options.write(root, known.replace(url=options.url))
     if options.scripts is None and known.scripts is not None:
-        if not Path(known.scripts).is_dir():
+        if not file_status.is_dir(Path(known.scripts)):
             raise UsageError(f"the site's scripts in {known.scripts} are gone; pass --scripts")
         options = replace(options, scripts=Path(known.scripts))
     return replace(

@@ -22,6 +22,7 @@ from fedoperator.runtime.gateway.site_offers import OFFER_FILE, STATE_FILE
 from fedoperator.sites.gateway import events
 from fedoperator.sites.gateway.errors import unstored_keys_error, withdrawn_error
 from fedoperator.sites.gateway.task_store import SiteTask, TaskStore
+from fedtrain.common import file_status
 from fedtrain.common.atomic import replace_file
 from fedtrain.contract import ProgressRecord, progress_file
 
@@ -91,7 +92,7 @@ class FileTaskStore(TaskStore):
         }
         for path in map(Path, changed):
             if path.name == KEYS_FILE:
-                self._keys = json.loads(path.read_text()) if path.exists() else {}
+                self._keys = json.loads(path.read_text()) if file_status.exists(path) else {}
             elif path.name == INVITED_FILE:
                 self._invited = invitation_files.read_invited(self._out)
             else:
@@ -104,7 +105,7 @@ class FileTaskStore(TaskStore):
             document = json.loads(path.read_text())
             offer = Offer.from_document(document["offer"])
             progress = Progress()
-            if state.exists():
+            if file_status.exists(state):
                 progress = Progress.from_document(json.loads(state.read_text()))
         except FileNotFoundError:
             return None

@@ -11,7 +11,7 @@ from fedoperator.protocol.offers import Progress
 from fedoperator.rounds.observed import GLOBAL_MODEL_LOST
 from fedoperator.sites.gateway.model_files import may_reappear
 from fedoperator.sites.gateway.task_store import SiteTask
-from fedtrain.common import locks
+from fedtrain.common import file_status, locks
 from fedtrain.contract import MANIFEST_FILE, ParticipantTask, training_folder
 
 
@@ -34,7 +34,9 @@ class LostModels:
     def _is_missing(self, folder: Path, task: ParticipantTask) -> bool:
         try:
             locks.refresh_folder(folder)
-            return not (folder / MANIFEST_FILE).exists() and may_reappear(task, self._exchange)
+            return not file_status.exists(folder / MANIFEST_FILE) and may_reappear(
+                task, self._exchange
+            )
         except OSError:  # a stale mount loses the model as well, and the task's hold says so
             return True
 

@@ -18,7 +18,7 @@ from aiohttp import web
 from fedoperator.protocol.chunks import is_model_file
 from fedoperator.protocol.offers import input_path
 from fedtrain import contract
-from fedtrain.common import locks
+from fedtrain.common import file_status, locks
 from fedtrain.contract import (
     MANIFEST_FILE,
     SCHEMA_FILE,
@@ -110,8 +110,8 @@ def read_global_model(folder: Path, *, is_final: bool) -> ModelFiles:
         for path in sorted(folder.iterdir())
         if is_model_file(path.name)
         and (with_state or not _STATE_FILE.fullmatch(path.name))
-        and path.is_file()
-        and not path.is_symlink()
+        and file_status.is_file(path)
+        and not file_status.is_symlink(path)
     }
     tensors = sum(size for name, size in sizes.items() if name.endswith(".safetensors"))
     return ModelFiles(folder, {**sizes, MANIFEST_FILE: len(text)}, text, tensors)

@@ -19,7 +19,7 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.sites.gateway import upload_validation
 from fedoperator.sites.gateway.errors import RequestError, unknown_folder_error
 from fedtrain import contract
-from fedtrain.common import locks
+from fedtrain.common import file_status, locks
 from fedtrain.common.atomic import replace_file, sync_folder
 
 MAX_FILES = 40
@@ -61,7 +61,7 @@ class StagedOutput:
     def open_file(self, folder: str, file: str) -> FileIO:
         """Open a file of the output for writing. Raises RequestError."""
         path = self._find_folder(folder) / file
-        if len(os.listdir(path.parent)) >= MAX_FILES and not path.exists():
+        if len(os.listdir(path.parent)) >= MAX_FILES and not file_status.exists(path):
             raise RequestError(400, "TooManyFiles", f"an output has at most {MAX_FILES} files")
         flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
         return FileIO(os.open(path, flags, 0o660), "w")
@@ -108,10 +108,12 @@ class StagedOutput:
     def _find_folder(self, name: str) -> Path:
         """The temporary folder `name` of this task. Raises RequestError."""
         folder = self._staging_path(name)
-        if not re.fullmatch(f"{self._id_hash}[0-9a-f]{{16}}", name) or not folder.is_dir():
+        if not re.fullmatch(f"{self._id_hash}[0-9a-f]{{16}}", name) or not file_status.is_dir(
+            folder
+        ):
             raise unknown_folder_error()
         return folder
 
 
 def _is_complete(path: Path, size: int | None) -> bool:
-    return path.is_file() and size in (None, path.stat().st_size)
+    return file_status.is_file(path) and size in (None, path.stat().st_size)

@@ -19,6 +19,7 @@ from fedoperator.sites.gateway.errors import RequestError
 from fedoperator.sites.gateway.model_files import ModelFiles, find_global_model
 from fedoperator.sites.gateway.task_store import TaskStore, get_task
 from fedtrain import contract
+from fedtrain.common import file_status
 from fedtrain.contract import ParticipantTask, Patch, Role
 
 MAX_PATCHES = 64
@@ -106,13 +107,13 @@ def _find_base(root: Path, patch: Patch) -> ModelFiles | None:
         model = find_global_model(root / patch.base_folder)
     except FileNotFoundError:
         return None
-    return model if all((model.folder / name).is_file() for name in model.sizes) else None
+    return model if all(file_status.is_file(model.folder / name) for name in model.sizes) else None
 
 
 def _is_intact(path: Path, size: int) -> bool:
     """Whether the file of an announced patch has neither been pruned nor changed its size."""
     try:
-        return not path.is_symlink() and path.stat().st_size == size
+        return not file_status.is_symlink(path) and path.stat().st_size == size
     except FileNotFoundError:
         return False
 

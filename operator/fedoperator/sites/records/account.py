@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from fedoperator.common.errors import UsageError
-from fedtrain.common import locks
+from fedtrain.common import file_status, locks
 from fedtrain.common.atomic import replace_file
 
 HOME_ENV = "FEDTRAIN_HOME"
@@ -68,7 +68,7 @@ def create_membership(name: str, url: str) -> Path:
     try:
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
         with lock(home):
-            if not (home / _ID_FILE).exists():
+            if not file_status.exists(home / _ID_FILE):
                 replace_file(home / _ID_FILE, secrets.token_hex(16), durable=True)
             root.mkdir(mode=0o700, exist_ok=True)
             if not is_membership(root):
@@ -112,7 +112,7 @@ def register(root: Path) -> None:
     home.mkdir(mode=0o700, parents=True, exist_ok=True)
     (home / _FOLDERS).mkdir(exist_ok=True)
     link = home / _FOLDERS / hashlib.sha256(bytes(root)).hexdigest()[:16]
-    if not link.is_symlink():
+    if not file_status.is_symlink(link):
         link.symlink_to(root)
 
 

@@ -16,6 +16,7 @@ from pathlib import Path
 from fedoperator.protocol.listing import FOLDER_PREFIX, NEW_FOLDER, is_token
 from fedoperator.sites.records import account
 from fedoperator.sites.records.audit import decisions, log
+from fedtrain.common import file_status
 from fedtrain.common.atomic import replace_file
 
 _TOKENS_FILE, _ID_FILE, _RESTORE_FILE = "tokens", "folder-id", "restored"
@@ -135,7 +136,7 @@ def close_trainings(root: Path, list_known: Callable[[], Iterable[str]]) -> set[
     """Close the known trainings once after each restore, and return the uids of all that were ever
     closed. Raises OSError."""
     closed = _read_closed(root)
-    if (root / _CLOSING_FILE).exists():
+    if file_status.exists(root / _CLOSING_FILE):
         closed.update(list_known())
         replace_file(root / _CLOSED_FILE, "\n".join(sorted(closed)), durable=True)
         (root / _CLOSING_FILE).unlink()
@@ -144,7 +145,7 @@ def close_trainings(root: Path, list_known: Callable[[], Iterable[str]]) -> set[
 
 def is_closed(root: Path, uid: str) -> bool:
     """Whether the site may have forgotten sums that it opened in a training. Raises OSError."""
-    return (root / _CLOSING_FILE).exists() or uid in _read_closed(root)
+    return file_status.exists(root / _CLOSING_FILE) or uid in _read_closed(root)
 
 
 def _read_closed(root: Path) -> set[str]:
@@ -156,4 +157,4 @@ def _read_closed(root: Path) -> set[str]:
 
 def follows_other_folder(root: Path) -> bool:
     """Whether the site has had another folder, and its owner has answered nothing in this one."""
-    return (root / _OTHER_FOLDER_FILE).exists()
+    return file_status.exists(root / _OTHER_FOLDER_FILE)

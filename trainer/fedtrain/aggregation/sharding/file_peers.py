@@ -19,7 +19,7 @@ from typing import Self
 from fedtrain.aggregation.shard_report import PassReport
 from fedtrain.aggregation.sharding.merge import MergedPublication
 from fedtrain.aggregation.sharding.peers import AlreadyPublished, UnpublishedFolder
-from fedtrain.common import atomic, backoff
+from fedtrain.common import atomic, backoff, file_status
 from fedtrain.common.job_log import log
 from fedtrain.contract import (
     MANIFEST_FILE,
@@ -192,7 +192,7 @@ class FilePeers:
                 raise
             if self._is_published():
                 raise AlreadyPublished from None
-            if self._folder.exists():
+            if file_status.exists(self._folder):
                 raise  # the shared folder exists, but another file is missing
             message = f"{self._folder.name} was removed: a later aggregation has begun"
             raise TryAgain("ShardsDispersed", message) from None

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from fedtrain.common import file_status
 from fedtrain.contract import MODEL_FILE, MODEL_INDEX_FILE
 from fedtrain.files import git_lfs
 from fedtrain.files.base_model import UNREADABLE
@@ -24,7 +25,9 @@ _FORMATS = (
 
 def find_model(path: Path) -> Path:
     """Return a folder's only safetensors file if it has an unusual name, and otherwise `path`."""
-    if not path.is_dir() or any((path / name).exists() for name in (MODEL_FILE, MODEL_INDEX_FILE)):
+    if not file_status.is_dir(path) or any(
+        file_status.exists(path / name) for name in (MODEL_FILE, MODEL_INDEX_FILE)
+    ):
         return path
     found = sorted(path.glob("*.safetensors"))
     return found[0] if len(found) == 1 else path
@@ -36,16 +39,18 @@ def explain_error(path: Path, error: TensorFileError) -> str:
         return f"{error}; {UNREADABLE.format(path)}"
     if error.reason == "LfsPointer":
         return str(error)
-    if path.is_dir():
-        if (path / MODEL_INDEX_FILE).exists() and not (path / MODEL_FILE).exists():
+    if file_status.is_dir(path):
+        if file_status.exists(path / MODEL_INDEX_FILE) and not file_status.exists(
+            path / MODEL_FILE
+        ):
             return str(error)  # It names the shard, whatever other formats the folder has.
         files = [file for file in path.iterdir() if file.suffix in (".safetensors", *_SUFFIXES)]
         whole = path / MODEL_FILE
-        if len(files) > 1 and not whole.exists() and error.reason == "FileMissing":
+        if len(files) > 1 and not file_status.exists(whole) and error.reason == "FileMissing":
             names = ", ".join(sorted(file.name for file in files)[:5])
             return f"{error}; name one of its files in spec.model.path: {names}"
-        path = whole if whole.exists() or not files else files[0]
-    if path.is_file() and (what := _detect_format(path)) is not None:
+        path = whole if file_status.exists(whole) or not files else files[0]
+    if file_status.is_file(path) and (what := _detect_format(path)) is not None:
         return f"{path.name} {what}"
     return git_lfs.explain_pointer(path) or str(error)
 

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from fedtrain.aggregation.storage.reader import GlobalModel
+from fedtrain.common import file_status
 from fedtrain.contract import (
     MANIFEST_FILE,
     PATCH_DESCRIPTOR,
@@ -75,7 +76,7 @@ def _move_files(patch: Patch, root: Path, staged: Path) -> None:
     with publication.Publication(folder, PATCH_DESCRIPTOR, label) as new:
         for name in patch.files:
             os.rename(staged / name, new.path / name)
-        if folder.exists() and _is_wanted(patch, root):
+        if file_status.exists(folder) and _is_wanted(patch, root):
             # A process died between its patch and its model, and an update has changed since.
             # Pruning removes the renamed folder.
             os.rename(folder, folder.with_name(f"{TEMPORARY_PREFIX}{label}{uuid.uuid4().hex}"))

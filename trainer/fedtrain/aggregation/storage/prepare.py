@@ -12,7 +12,7 @@ import uuid
 from pathlib import Path
 
 from fedtrain.aggregation.storage.store_check import check_store
-from fedtrain.common import atomic
+from fedtrain.common import atomic, file_status
 from fedtrain.common.job_log import log
 from fedtrain.contract import BASE_FOLDER, HUB_FILE, Message, PrepareTask
 from fedtrain.errors import ExchangeError, is_disk_full
@@ -97,7 +97,7 @@ def _explain_error(error: OSError, folder: Path) -> OSError | ExchangeError:
         return ExchangeError("ExchangeFull", f"no space is left in {folder}; enlarge the exchange")
     if error.errno not in _DENIED:
         return error
-    nearest = next(one for one in (folder, *folder.parents) if one.exists())
+    nearest = next(one for one in (folder, *folder.parents) if file_status.exists(one))
     status = nearest.stat()
     mode, owner = stat.filemode(status.st_mode), f"{status.st_uid}:{status.st_gid}"
     message = (

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
+from fedtrain.common import file_status
 from fedtrain.contract import SERVER_FILE
 from fedtrain.errors import TryAgain
 from fedtrain.files.layout import Array, TensorFileError, TensorType
@@ -60,7 +61,7 @@ class StrategyState:
             return
         index = self._folder / (SERVER_FILE + INDEX_SUFFIX)
         try:
-            path = index if index.exists() else self._folder / SERVER_FILE
+            path = index if file_status.exists(index) else self._folder / SERVER_FILE
             self._files = opened.enter_context(open_model(path))
         except (TensorFileError, OSError) as error:
             raise TryAgain("BaseUnreadable", f"{self._folder.name}: {error}") from error

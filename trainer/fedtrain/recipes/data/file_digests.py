@@ -10,7 +10,7 @@ from typing import Any
 
 from blake3 import blake3
 
-from fedtrain.common import atomic
+from fedtrain.common import atomic, file_status
 from fedtrain.recipes.data.threads import cut_batches, map_in_threads
 
 ALGORITHM = "blake3"
@@ -37,7 +37,7 @@ class HashedFiles:
         unknown."""
         if not self.digests:
             return []
-        if not all((self.folder / name).is_file() for name in self.digests):
+        if not all(file_status.is_file(self.folder / name) for name in self.digests):
             if not os.listdir(self.folder):
                 raise OSError(f"{self.folder} is empty; mount it, or put the data there")
             return None

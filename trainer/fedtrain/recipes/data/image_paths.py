@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Self
 from unicodedata import normalize
 
+from fedtrain.common import file_status
 from fedtrain.recipes.data import remedies
 from fedtrain.recipes.data.images import BadImage
 from fedtrain.recipes.data.options import DataOptions
@@ -45,7 +46,7 @@ class ImagePaths:
             paths = [(start / form).resolve() for start in self.starts for form in forms]
             inside = [path for path in paths if any(map(path.is_relative_to, allowed))]
             for path in inside:
-                if path.is_file():
+                if file_status.is_file(path):
                     return path
         except (OSError, RuntimeError) as error:  # Python has the latter for a loop of links.
             raise BadImage(name, f"cannot be read ({type(error).__name__})") from None

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import numpy as np
 
-from fedtrain.common import locks
+from fedtrain.common import file_status, locks
 from fedtrain.recipes.data.cache import SPLITS, read_patients, stage_folder, write_durably
 from fedtrain.recipes.data.file_digests import ReportProgress
 from fedtrain.recipes.data.people import UNKNOWN, People
@@ -23,7 +23,7 @@ from fedtrain.recipes.data.tokenizing import TokenizePass
 def join_people(corpus: Corpus, folder: Path, report: ReportProgress) -> None:
     """Create `folder` with `NAME.patients` for each whole split, unless another process has."""
     with locks.hold_lock(folder.with_suffix(".lock")):
-        if folder.is_dir():
+        if file_status.is_dir(folder):
             return
         _, total = corpus.count_pieces()
         with (

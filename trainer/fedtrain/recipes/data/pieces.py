@@ -26,7 +26,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from fedtrain.common import atomic, locks
+from fedtrain.common import atomic, file_status, locks
 from fedtrain.common.limits import count_usable_cpus
 from fedtrain.contract import DataFacts, Note, find_facts
 from fedtrain.errors import FedtrainError, TryAgain
@@ -66,7 +66,7 @@ class Group:
     def check_unchanged(self) -> None:
         """Workers open a file at different times, and must not mix pieces of two versions."""
         for path, stamp in self.stamps.items():
-            if not path.exists() or _read_stamp(path) != stamp:
+            if not file_status.exists(path) or _read_stamp(path) != stamp:
                 problem = "a data file has changed while it was being read"
                 raise TryAgain("DataChanged", f"{problem}; if that recurs, train on a snapshot")
 
@@ -188,10 +188,10 @@ class Corpus:
         for entry, group in [*self.entries[start:], *self.entries[:start]]:
             pieces = _list_pieces(entry)
             for piece in pieces or ():
-                if waits and not piece.is_dir():
+                if waits and not file_status.is_dir(piece):
                     with _lock(piece, waits=True):
                         after_piece()
-            if pieces is None or not all(piece.is_dir() for piece in pieces):
+            if pieces is None or not all(file_status.is_dir(piece) for piece in pieces):
                 self._read_entry(entry, group, after_piece, waits=waits)
 
     def _read_entry(
@@ -203,7 +203,7 @@ class Corpus:
             records = self._count_records(entry, records, after_piece)
         if self._limit == math.inf:  # Whoever does not write the only piece need not read it.
             with _lock(entry / "0", waits=True):
-                if _list_pieces(entry) is None or not (entry / "0").is_dir():
+                if _list_pieces(entry) is None or not file_status.is_dir(entry / "0"):
                     self._write_piece(entry / "0", group, records)
                     _note_end(entry, 1, notes)
             return
@@ -211,9 +211,9 @@ class Corpus:
         with group.expect_unchanged():
             for count, part in enumerate(_cut_pieces(records, self._limit), 1):
                 piece = entry / str(count - 1)
-                if not piece.is_dir():
+                if not file_status.is_dir(piece):
                     with _lock(piece, waits=waits) as is_mine:
-                        if is_mine and not piece.is_dir():
+                        if is_mine and not file_status.is_dir(piece):
                             self._write_piece(piece, group, part)
                 after_piece()
         _note_end(entry, count, notes)

@@ -15,6 +15,7 @@ from transformers.utils import logging
 
 from fedtrain import export
 from fedtrain.cards.export_files import describe_export
+from fedtrain.common import file_status
 from fedtrain.contract import MANIFEST_FILE
 from fedtrain.errors import ContractError, DataError, FedtrainError
 from fedtrain.log import log
@@ -86,7 +87,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def load_predictor(flags: argparse.Namespace, temporary: Path) -> Predictor:
     folder = flags.model
-    if (folder / MANIFEST_FILE).exists():
+    if file_status.exists(folder / MANIFEST_FILE):
         folder = temporary
         export.export(flags.model, folder, base=flags.base)
     exported, bf16 = describe_export(folder, flags.recipe_file), has_fast_bf16()

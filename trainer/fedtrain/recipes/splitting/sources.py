@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from fedtrain.common import file_status
 from fedtrain.contract.splitting import MAX_PARTICIPANTS, SplitRequest
 from fedtrain.recipes.data.compression import strip_compression
 from fedtrain.recipes.data.files import is_ignored
@@ -27,7 +28,7 @@ def list_files(request: SplitRequest, notes: list[str]) -> SplitRequest:
     tests = {Path(name).resolve() for name in request.test_files}
     paths: list[Path] = []
     for given in map(Path, request.files):
-        paths += _list_folder(given, tests, notes) if given.is_dir() else [given]
+        paths += _list_folder(given, tests, notes) if file_status.is_dir(given) else [given]
     [(commonest, count)] = Counter(path.resolve() for path in paths).most_common(1)
     if count > 1:
         raise SplitError(f"{commonest} is given {count} times; name each file once")
@@ -107,7 +108,11 @@ def name_files(files: Sequence[str]) -> list[str]:
 def _list_folder(folder: Path, tests: set[Path], notes: list[str]) -> list[Path]:
     visible = [path for path in sorted(folder.iterdir()) if not is_ignored(path.name)]
     entries = [path for path in visible if path.resolve() not in tests]
-    known = [path for path in entries if path.is_file() and not check_format(path, tuple(Layout))]
+    known = [
+        path
+        for path in entries
+        if file_status.is_file(path) and not check_format(path, tuple(Layout))
+    ]
     # Beside tables, a text file is most likely a README or a license.
     chosen = [path for path in known if get_format(path).layout is not Layout.DOCUMENT] or known
     if not chosen:

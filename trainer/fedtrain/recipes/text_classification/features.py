@@ -10,7 +10,7 @@ import torch
 from numpy.typing import NDArray
 from torch.nn import functional
 
-from fedtrain.common import locks
+from fedtrain.common import file_status, locks
 from fedtrain.common.silence import discard_output
 from fedtrain.log import log
 from fedtrain.privacy.dpsgd.model_snapshot import ModelSnapshot
@@ -147,7 +147,7 @@ class FeatureDataset:
         precision = "bfloat16" if extractor.bf16 else "float32"
         path = stem.with_suffix(f".{digest.rpartition(':')[2]}.{precision}.features")
         with locks.hold_lock(stem.with_suffix(".lock")):  # One rank computes, and the others wait.
-            if not path.exists():
+            if not file_status.exists(path):
                 _write(path, _extract_all(records, extractor, private=private))
         shape = len(records), extractor.size
         self._features = (

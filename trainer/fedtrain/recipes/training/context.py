@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from fedtrain.common import file_status
 from fedtrain.contract import (
     HUB_ENV,
     MOUNT,
@@ -71,7 +72,7 @@ class TaskContext:
         folder = Path(os.environ.get(ROOT_ENV, MOUNT), self.task.model.path)
         with model_errors(self.task.model):
             files = (folder / name for name in names)
-            return next((read_text(file) for file in files if file.exists()), None)
+            return next((read_text(file) for file in files if file_status.exists(file)), None)
 
     def read_global_config(self) -> dict[str, Any]:
         """The config that the global model is exported with, or {} if there is none yet."""

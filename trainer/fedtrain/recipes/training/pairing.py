@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from fedtrain.checkpoint import round_state
-from fedtrain.common import atomic
+from fedtrain.common import atomic, file_status
 from fedtrain.contract import ALONE_LABEL, ONLY_ALONE_RIGHT, ONLY_SHARED_RIGHT, ParticipantTask
 from fedtrain.files.publication import make_folder, refresh_path
 from fedtrain.log import log
@@ -51,7 +51,7 @@ def pair_answers(task: ParticipantTask, tests: str, right: Sequence[bool]) -> di
 
 def _compare(file: Path, heading: str, own: str) -> dict[str, int]:
     refresh_path(file)
-    note = file.read_text(errors="replace") if file.exists() else ""
+    note = file.read_text(errors="replace") if file_status.exists(file) else ""
     noted, _, shared = note.partition("\n")
     if noted != heading or len(shared) != len(own):
         log(f"{_UNPAIRED}, because no scratch volume has those for these test records")

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from fedtrain.checkpoint import round_state
-from fedtrain.common import locks
+from fedtrain.common import file_status, locks
 from fedtrain.contract import CONFIRM_UNIT_ENV, UNIT_UNCONFIRMED, ParticipantTask
 from fedtrain.errors import DataError
 from fedtrain.privacy import budget
@@ -26,7 +26,7 @@ def check_unit(task: ParticipantTask, folder: Path, reader: Reader[Any, Any]) ->
     """Raises DataError (PrivacyUnitUnconfirmed) if the owner must first look at the people."""
     scratch = round_state.participant_folder(task)
     locks.refresh_folder(scratch)  # the last round may have run on another node
-    if (scratch / CHECKED_FILE).exists():
+    if file_status.exists(scratch / CHECKED_FILE):
         return
     is_confirmed = os.environ.get(CONFIRM_UNIT_ENV) == task.uid
     if reader.options.counts_without_ids and not is_confirmed and budget.has_trained(task):

@@ -10,6 +10,7 @@ from fedoperator.client.kube import Document, KubeClient
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import join_first
 from fedoperator.local import rosters
+from fedtrain.common import file_status
 
 _SIZE_LIMIT = 2**20
 
@@ -63,7 +64,7 @@ def _read_folder(name: str, folder: Path) -> dict[str, str]:
     try:
         paths = sorted(path for path in folder.iterdir() if not path.name.startswith("."))
         for path in paths:
-            if not path.is_file() or not re.fullmatch(r"[-._a-zA-Z0-9]+", path.name):
+            if not file_status.is_file(path) or not re.fullmatch(r"[-._a-zA-Z0-9]+", path.name):
                 raise UsageError(f"--secret {name}: a Secret cannot hold {path}; {remedy}")
         if not 0 < sum(path.stat().st_size for path in paths) <= _SIZE_LIMIT:
             raise UsageError(f"--secret {name}: {folder} is empty or exceeds 1 MiB; {remedy}")

@@ -19,6 +19,7 @@ from fedoperator.client import cluster_fields, manifest
 from fedoperator.common.errors import UnreadableError, UsageError
 from fedoperator.local import project_folders
 from fedoperator.runtime.run_directory import RunDir
+from fedtrain.common import file_status
 from fedtrain.contract import normalize_label
 from fedtrain.contract.splitting import (
     DATA_FOLDER,
@@ -80,7 +81,7 @@ class EarlierProject:
 def read(given: Path) -> EarlierProject:
     """`given` is a project, or an --out folder in it. Raises UsageError."""
     project = last = _read_project(given)
-    while not (last.folder / DATA_FOLDER / LEARNED_FILE).exists():
+    while not file_status.exists(last.folder / DATA_FOLDER / LEARNED_FILE):
         training = RunDir(last.run).read_training() if last.run else None
         if training is None:
             return replace(project, untraced=last.spec.model.earlier)
@@ -111,9 +112,9 @@ def _find_predecessor(pinned: EarlierTraining, project: EarlierProject) -> Earli
 
 def _read_project(given: Path) -> EarlierProject:
     path = given.resolve()
-    is_run = not (path / MANIFEST).exists() and (path / "status.yaml").exists()
+    is_run = not file_status.exists(path / MANIFEST) and file_status.exists(path / "status.yaml")
     folder = path.parent if is_run else path
-    if not (folder / MANIFEST).exists():
+    if not file_status.exists(folder / MANIFEST):
         raise UsageError(
             f"--from: {given} has no {MANIFEST}; name the folder that init has written"
         )
@@ -226,7 +227,7 @@ def _find_base(earlier: EarlierProject) -> str:
     if base.hub:
         return base.hub
     link = earlier.folder / DATA_FOLDER / str(base.claim_name)
-    if not link.is_dir():
+    if not file_status.is_dir(link):
         raise UsageError(f"--from: the base model is no longer in {link}; restore it")
     return os.path.realpath(link)
 
@@ -268,9 +269,9 @@ def _describe_data(project: EarlierProject) -> WrittenData:
         data=str(data),
         folders=folders | listed,
         columns=project.written_columns,
-        has_learned_file=(data / LEARNED_FILE).exists(),
+        has_learned_file=file_status.exists(data / LEARNED_FILE),
     )
 
 
 def _has_records(folder: Path) -> bool:
-    return (folder / TRAIN_FILE).is_file() and (folder / TEST_FILE).is_file()
+    return file_status.is_file(folder / TRAIN_FILE) and file_status.is_file(folder / TEST_FILE)

@@ -10,7 +10,7 @@ from typing import Any
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common.errors import UsageError
 from fedoperator.forecast.model_shape import ModelShape, UnknownModelError, read_shape
-from fedtrain.common import installation
+from fedtrain.common import file_status, installation
 
 _FILE = "config.json"
 _HUB_SECONDS = 10.0
@@ -59,8 +59,8 @@ def read_config(
             file = claims[copy.claim_name] / (copy.path or "") / _FILE
             return _read_local(file, f"--claim {copy.claim_name}")
     if given is not None:
-        file = (given if given.is_dir() else given.parent) / _FILE
-        if file.exists():
+        file = (given if file_status.is_dir(given) else given.parent) / _FILE
+        if file_status.exists(file):
             return _read_local(file, "--model")
     base = spec.model.base
     assert base is not None, "only a training with a base model asks for its config"
@@ -73,9 +73,9 @@ def holds_only_config(spec: TrainingSpec, given: Path | None) -> bool:
     """Whether --model is the config of a recipe's model, or a folder with it but no weights."""
     if spec.recipe is None or given is None:
         return False
-    if given.name == _FILE and given.is_file():
+    if given.name == _FILE and file_status.is_file(given):
         return True
-    return (given / _FILE).is_file() and not any(given.glob("*.safetensors*"))
+    return file_status.is_file(given / _FILE) and not any(given.glob("*.safetensors*"))
 
 
 def _read_local(file: Path, option: str) -> dict[str, Any]:

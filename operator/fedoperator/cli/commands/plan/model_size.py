@@ -16,6 +16,7 @@ from fedoperator.forecast import file_sizes, gpu_fit
 from fedoperator.forecast.file_sizes import ModelSize
 from fedoperator.forecast.gpu_memory import count_trained
 from fedoperator.forecast.model_shape import ModelShape, UnknownModelError
+from fedtrain.common import file_status
 from fedtrain.contract import MODEL_FILE, MODEL_INDEX_FILE, SCHEMA_FILE
 
 _HEADER_LIMIT = 100 * 2**20
@@ -74,11 +75,11 @@ def read(given: Path, spec: TrainingSpec, option: str = "--model") -> ModelSize:
     """Read the size from a safetensors file or index, its directory, or a run directory. Errors
     name `option`, the flag that supplied the path."""
     try:
-        path = export.last_model(given) if given.is_dir() else given
+        path = export.last_model(given) if file_status.is_dir(given) else given
         schema = path / SCHEMA_FILE
-        if path.is_dir() and schema.is_file():
+        if file_status.is_dir(path) and file_status.is_file(schema):
             return file_sizes.from_schema(json.loads(schema.read_text()))
-        if path.is_dir():
+        if file_status.is_dir(path):
             path = _find_checkpoint(path)
         return file_sizes.from_header(_read_header(path), spec)
     except (OSError, ValueError, KeyError, TypeError, struct.error) as error:
@@ -91,7 +92,7 @@ def read(given: Path, spec: TrainingSpec, option: str = "--model") -> ModelSize:
 def _find_checkpoint(folder: Path) -> Path:
     """The path of the checkpoint's index in a folder, or of the folder's only safetensors file."""
     for name in (MODEL_INDEX_FILE, MODEL_FILE):
-        if (folder / name).is_file():
+        if file_status.is_file(folder / name):
             return folder / name
     found = sorted(folder.glob("*.safetensors"))
     if len(found) != 1:

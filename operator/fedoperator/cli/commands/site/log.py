@@ -10,6 +10,7 @@ from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.sites.records.audit import formats, log
 from fedoperator.sites.records.audit.log import Mark
+from fedtrain.common import file_status
 
 DESCRIPTION = """\
 Show the site's audit log: each consent that was given, changed or withdrawn, each task that
@@ -93,7 +94,7 @@ def _copy(options: argparse.Namespace) -> None:
     from fedoperator.sites.records.results import final_models
 
     target: Path = options.copy
-    if target.exists() and (not target.is_dir() or any(target.iterdir())):
+    if file_status.exists(target) and (not file_status.is_dir(target) or any(target.iterdir())):
         raise UsageError(f"--copy {target} already exists; name a new directory")
     target.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=target.parent, prefix=".fedtrain-") as folder:

@@ -9,6 +9,7 @@ from fedoperator.cli import parsing, site_flags
 from fedoperator.cli.commands.site import join
 from fedoperator.common.errors import UsageError
 from fedoperator.sites.records import account
+from fedtrain.common import file_status
 
 DESCRIPTION = """\
 Start the site agent, which connects to a coordinator's gateway and runs this site's tasks
@@ -147,7 +148,7 @@ def _run(options: argparse.Namespace) -> int:
 
 
 def _folder(text: str) -> Path:
-    if not Path(text).is_dir():
+    if not file_status.is_dir(Path(text)):
         raise argparse.ArgumentTypeError(f"{text!r} is not a folder")
     return Path(text)
 

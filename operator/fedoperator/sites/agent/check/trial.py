@@ -40,6 +40,7 @@ from fedoperator.sites.records.audit import log
 from fedoperator.sites.records.consent import blockers, network_text, recipe_command
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.trial import files, findings
+from fedtrain.common import file_status
 from fedtrain.common.sizes import format_bytes
 from fedtrain.contract import DATA_ENV, ModelRef, Role
 
@@ -172,7 +173,9 @@ class Trial:
         # The filler goes first, so that neither its size nor its timing can depend on the data.
         self._speed = yield from self._measure_line()
         base = None if has_copy else offer.base
-        is_cached = base is None or (folder.root / base_cache.subpath(base.digest)).exists()
+        is_cached = base is None or file_status.exists(
+            folder.root / base_cache.subpath(base.digest)
+        )
         model_size = sum(found.task.files.values()) if _has_global_model(found) else 0
         self._check_disk(base=0 if base is None or is_cached else base.size, model=model_size)
         if base is not None:

@@ -19,7 +19,7 @@ from fedoperator.sites.records.audit import ledger_changes
 from fedoperator.sites.records.ledger import location, task_records, untrusted
 from fedoperator.sites.records.ledger.location import Location
 from fedoperator.sites.records.results import final_models
-from fedtrain.common import atomic
+from fedtrain.common import atomic, file_status
 from fedtrain.privacy import ledger
 
 _SEEN_FILE = "old-files.json"
@@ -36,7 +36,7 @@ def migrate(root: Path) -> bool:
     if location.is_migrated(root):
         return False
     new = root / f".{location.FOLDER}.new"
-    if new.exists():
+    if file_status.exists(new):
         shutil.rmtree(new)
     for old in location.list_ledgers(root):
         ledger.copy_site(old.folder, new / old.name)
@@ -65,7 +65,7 @@ def describe_move(root: Path) -> Iterator[str]:
         if known.owner_limits or not known.is_new:
             yield f"{moved}. {known.summary()}"
         has_old_noise |= any(part.predictable_lines for part in known.site)
-    if has_old_noise and (folder := root / final_models.FOLDER).is_dir():
+    if has_old_noise and file_status.is_dir(folder := root / final_models.FOLDER):
         yield (
             f"the model cards already in {folder} overstate the guarantee, because that noise was "
             f"predictable; `fedtrain export {shlex.quote(str(folder))}/NAME NEW_FOLDER` writes a "

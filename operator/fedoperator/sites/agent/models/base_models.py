@@ -21,6 +21,7 @@ from fedoperator.sites.agent.transport.errors import GatewayError
 from fedoperator.sites.records import storage
 from fedoperator.sites.records.base_cache import FOLDER, SOURCE_FILE, FileStats, stat_files, subpath
 from fedtrain import contract
+from fedtrain.common import file_status
 
 _INDEX_LIMIT = 32 * 1024 * 1024
 
@@ -70,7 +71,7 @@ def verify(base: HubBaseModel, folder: RunDir) -> FileStats | None:
         is_intact = False
     if is_intact:
         return stats
-    if cached.exists():
+    if file_status.exists(cached):
         shutil.rmtree(cached)
     return None
 

@@ -25,6 +25,7 @@ from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.transport.errors import GatewayError
 from fedoperator.sites.agent.transport.responses import Response
 from fedoperator.sites.records import nofollow, storage
+from fedtrain.common import file_status
 from fedtrain.common.sizes import format_bytes
 from fedtrain.contract import (
     MANIFEST_FILE,
@@ -131,7 +132,7 @@ def fetch_model(
     invalid = [name for name in files if not is_model_file(name)]
     if invalid:
         raise InvalidOffer(f"files: {invalid[0][:120]!r} is not a valid model file name")
-    if folder.exists():
+    if file_status.exists(folder):
         return
     staging = storage.unfinished_folder(folder)
     sources = locate(staging, route, files)

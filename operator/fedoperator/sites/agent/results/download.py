@@ -30,7 +30,7 @@ from fedoperator.sites.records.results.lines import describe_choice
 from fedoperator.verdicts import fine_tuned
 from fedtrain import contract
 from fedtrain.cards import model_card, recipe_file
-from fedtrain.common import atomic
+from fedtrain.common import atomic, file_status
 from fedtrain.contract import CHECKED_PARTICIPANTS
 
 _EXPORT_PREFIX = "export-"
@@ -84,7 +84,7 @@ class ResultDownload:
         if not os.path.lexists(target):
             self._recover()
             download.check_space(self._staging, 2 * self.size, "it")  # the model and its export
-            if rebuild is not None and not self._received.exists():
+            if rebuild is not None and not file_status.exists(self._received):
                 fault = rebuild.run(client, self._received)
             download.fetch_model(client, self._route, notice.files, self._received, notice.digest)
             try:
@@ -235,7 +235,7 @@ class ResultDownload:
         if not self.entry.base or (self._is_adapter and not self.is_local):
             return None
         path = self.folder.root / self.entry.base
-        return path if path.is_dir() else None
+        return path if file_status.is_dir(path) else None
 
     def _describe(self) -> final_models.StoredResult:
         entry, notice = self.entry, self.notice
@@ -268,7 +268,7 @@ class ResultDownload:
 
 def _move_durably(folder: Path, target: Path) -> None:
     for path in (*folder.rglob("*"), folder):
-        if path.is_dir():
+        if file_status.is_dir(path):
             atomic.sync_folder(path)
         else:
             files.sync(path)

@@ -18,9 +18,18 @@ def find(folder: Path, pattern: str) -> list[Path]:
     first, _, rest = pattern.partition("/")
     try:
         paths = [folder / name for name in fnmatch.filter(os.listdir(folder), first)]
-    except FileNotFoundError, NotADirectoryError:
+    except (FileNotFoundError, NotADirectoryError):
         return []
     return [found for path in paths for found in find(path, rest)] if rest else paths
+
+
+def exists(path: Path) -> bool:
+    """Unlike `Path.exists`, this raises OSError if the answer is unknown."""
+    try:
+        path.stat()
+    except FileNotFoundError:
+        return False
+    return True
 
 
 def flush(folder: Path) -> None:
@@ -37,16 +46,16 @@ def sweep(home: Path, patterns: list[str], mark: Path) -> None:
     """Delete the files once; `mark` then protects the work of later tasks. Raises OSError."""
     for pattern in patterns:
         for path in find(home, pattern):
-            if mark.exists():
+            if exists(mark):
                 return
             if path.is_dir() and not path.is_symlink():
                 shutil.rmtree(path, ignore_errors=True)  # the task's other pods delete it too
             else:
                 path.unlink(missing_ok=True)
-            if path.name in os.listdir(path.parent) and not mark.exists():
+            if path.name in os.listdir(path.parent) and not exists(mark):
                 raise OSError(f"cannot delete {path}")
             flush(path.parent)
-    if not mark.exists():
+    if not exists(mark):
         mark.touch()
 
 

@@ -10,6 +10,7 @@ from fedoperator.sites.records.audit.log import Mark
 from fedoperator.sites.records.audit.verify import Verdict
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.folder import ConsentFolder
+from fedtrain.common import file_status
 
 
 def check_folder(
@@ -17,7 +18,7 @@ def check_folder(
 ) -> Verdict:
     """Verify the log in an agent's folder; see `verify.verify`. Raises UsageError and OSError."""
 
-    if not any((root / name).is_dir() for name in (log.FOLDER, "consents", "sent")):
+    if not any(file_status.is_dir(root / name) for name in (log.FOLDER, "consents", "sent")):
         raise UsageError(f"--out {root} is not the folder of a site's agent")
     consents = ConsentFolder(root / "consents").read_all()
     marks = _collect_marks(root, consents) | ({} if expected is None else {"--expect": expected})

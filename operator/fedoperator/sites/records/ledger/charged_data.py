@@ -124,7 +124,7 @@ def _follow_links(data: str) -> set[PurePath]:
     paths = [data]
     # A folder that is gone, or closed to this user, is still known by its path.
     with contextlib.suppress(OSError), os.scandir(data) as entries:
-        paths += [one.path for one in entries if one.is_symlink()]
+        paths += [entry.path for entry in entries if entry.is_symlink()]
     return {PurePath(os.path.realpath(path)) for path in paths}
 
 

@@ -17,6 +17,7 @@ from pathlib import Path
 from fedoperator.api.base import NAME_PATTERN
 from fedoperator.api.consent import DEFAULT_LEDGER
 from fedoperator.sites.records import account
+from fedtrain.common import file_status
 from fedtrain.privacy.ledger import MEMBER_SUFFIX
 from fedtrain.privacy.ledger.files import list_folders
 
@@ -61,7 +62,7 @@ class Location:
 
 
 def is_migrated(root: Path) -> bool:
-    return (root / FOLDER).is_dir() or account.is_membership(root)
+    return file_status.is_dir(root / FOLDER) or account.is_membership(root)
 
 
 def _find_parent(root: Path) -> Path:
@@ -105,6 +106,8 @@ def parse(folder: Path) -> Location | None:
             root = parent.parent.parent / name.removesuffix(MEMBER_SUFFIX)
             candidates.append(Location(root, parent.name, part))
         for found in candidates:
-            if all((found.root / one).is_dir() for one in ("children", "exchange", "sent")):
+            if all(
+                file_status.is_dir(found.root / one) for one in ("children", "exchange", "sent")
+            ):
                 return found
     return None

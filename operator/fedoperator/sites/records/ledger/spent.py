@@ -14,6 +14,7 @@ from fedoperator.sites.records import account
 from fedoperator.sites.records.ledger import charged_data, location, task_records, untrusted
 from fedoperator.sites.records.ledger.location import Location
 from fedoperator.sites.records.ledger.task_records import TaskRecord
+from fedtrain.common import file_status
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import Ledger, LedgerError
 from fedtrain.privacy.ledger import files as ledger_files
@@ -41,7 +42,7 @@ def read_spent(place: Location | Path) -> Ledger | None:
         return _read_without_agent(place)
     # The copies come first, because the agent deletes one only once the ledger has its charges.
     copies = list(_read_open_copies(place))
-    exists = ledger_files.is_folder(place.shared_folder)
+    exists = file_status.is_dir(place.shared_folder)
     if not exists and not copies:
         return None
     if exists and not account.is_membership(place.root):
@@ -66,7 +67,7 @@ def read_all(root: Path) -> dict[str, Ledger]:
 
 def _has_lost_ledgers(root: Path) -> bool:
     """Whether only the old folders are left of a site that an agent has migrated."""
-    return not location.is_migrated(root) and (root / location.COPIES_FOLDER).is_dir()
+    return not location.is_migrated(root) and file_status.is_dir(root / location.COPIES_FOLDER)
 
 
 def _read_without_agent(folder: Path) -> Ledger | None:

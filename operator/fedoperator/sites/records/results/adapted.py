@@ -12,6 +12,7 @@ from fedoperator.sites.records import nofollow
 from fedoperator.sites.records.results.final_models import StoredResult
 from fedtrain import contract
 from fedtrain.cards import model_card, recipe_file
+from fedtrain.common import file_status
 
 SUFFIX = ".adapted"
 
@@ -42,7 +43,7 @@ def store(
     for path in paths:
         with nofollow.open_file(scratch, path) as file, (copy / path.name).open("wb") as target:
             shutil.copyfileobj(file, target)
-    if (copy / contract.MANIFEST_FILE).exists():
+    if file_status.exists(copy / contract.MANIFEST_FILE):
         export(copy, out)
         (out / model_card.FILE).unlink(missing_ok=True)
         recipe_file.write_settings(copy, out, result.recipe.to_dict() if result.recipe else None)

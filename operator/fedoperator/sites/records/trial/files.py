@@ -20,6 +20,7 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records import nofollow, storage
 from fedtrain import contract
+from fedtrain.common import file_status
 from fedtrain.common.atomic import replace_file
 from fedtrain.contract import DataFacts, ModelRef
 
@@ -120,7 +121,7 @@ def read_initial_model(folder: RunDir, init: Offer) -> tuple[ModelRef, int]:
 def measure_folder(path: Path) -> int:
     """The bytes of all files below `path`, without following links."""
     total = 0
-    for parent, _, names in os.walk(path) if not path.is_symlink() else ():
+    for parent, _, names in os.walk(path) if not file_status.is_symlink(path) else ():
         for name in names:
             with contextlib.suppress(FileNotFoundError):  # the script may still be running
                 total += Path(parent, name).lstat().st_size

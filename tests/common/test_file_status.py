@@ -1,0 +1,53 @@
+"""A file that cannot be inspected never passes for a missing one."""
+
+import errno
+import os
+import re
+
+import pytest
+
+from fedtrain.common import file_status
+from fedtrain.privacy import ledger
+from tests.support.docs import ROOT
+
+CHECKS = (file_status.exists, file_status.is_file, file_status.is_dir, file_status.is_symlink)
+
+
+@pytest.mark.parametrize("name", ["file", ".", "link", "loop", "missing", "file/below", "a\0b"])
+def test_the_answers_are_those_of_pathlib(tmp_path, name):
+    (tmp_path / "file").touch()
+    (tmp_path / "link").symlink_to("file")
+    (tmp_path / "loop").symlink_to("loop")
+    path = tmp_path / name
+    assert [check(path) for check in CHECKS] == [getattr(path, one.__name__)() for one in CHECKS]
+
+
+@pytest.mark.parametrize("check", CHECKS)
+def test_other_errors_are_raised(tmp_path, check):
+    with pytest.raises(OSError, match="too long"):
+        check(tmp_path / ("x" * 300))
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("number", [errno.EACCES, errno.EIO, errno.ESTALE])
+def test_a_ledger_does_not_escape_a_site_that_cannot_be_read(tmp_path, monkeypatch, number):
+    (tmp_path / "north").mkdir()
+    real = os.stat
+
+    def fail_at_the_site(path, **options):
+        if str(path) == str(tmp_path / "privacy/site"):
+            raise OSError(number, os.strerror(number))
+        return real(path, **options)
+
+    monkeypatch.setattr(os, "stat", fail_at_the_site)  # Root may read every folder.
+    with pytest.raises(OSError, match=os.strerror(number)):
+        ledger.read(tmp_path / "north")
+
+
+def test_the_product_avoids_the_methods_that_hide_errors():
+    # An entry of `os.scandir` raises them, and a cluster's site is no path.
+    hiding = r"(?<!entry)(?<!site)\.(exists|is_file|is_dir|is_symlink)\(\)|Path\.(exists|is_\w+),"
+    sent_as_text = ("sweep.py", "receiver.py")  # They can import only the standard library.
+    files = [file for top in ("operator", "trainer") for file in (ROOT / top).rglob("*.py")]
+    using = [file for file in files if re.search(hiding, file.read_text())]
+    assert [file for file in using if file.name not in sent_as_text] == []
