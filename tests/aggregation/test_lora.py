@@ -2,7 +2,6 @@
 
 import dataclasses
 import re
-import threading
 
 import numpy as np
 import pytest
@@ -17,6 +16,7 @@ from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import open_model
 from fedtrain.files.schema import Schema, TensorSpec
 from tests.support.aggregation.federation import Federation, read_tensors
+from tests.support.aggregation.shard_threads import start_shard_threads
 from tests.support.models.adapters import LAYERS, an_adapter, best, loaded, product
 from tests.support.tiers import some
 
@@ -254,11 +254,8 @@ def work_together(task, root, threads):
         with FilePeers(task, root, index, timeout=60) as peers:
             engine.aggregate(task, root, threads, peers)
 
-    workers = [threading.Thread(target=shard, args=(index,)) for index in range(task.shards)]
-    for worker in workers:
-        worker.start()
-    for worker in workers:
-        worker.join(timeout=60)
+    with start_shard_threads(task.shards) as pool:
+        list(pool.map(shard, range(task.shards)))
     assert (root / task.output / MODEL_INDEX_FILE).exists()
 
 

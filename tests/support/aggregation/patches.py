@@ -4,7 +4,6 @@ import dataclasses
 import hashlib
 import shutil
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +20,7 @@ from fedtrain.files.publication import Publication
 from fedtrain.files.schema import Kind
 from fedtrain.patch.rebuild import rebuild_model
 from tests.support.aggregation.federation import UID, Arrays, Federation, write_tensors
+from tests.support.aggregation.shard_threads import start_shard_threads
 
 INT8 = {"name": "Int8", "block": 64}
 INT2 = {"name": "Int2"}
@@ -149,7 +149,7 @@ class PatchedTraining:
         if task.shards == 1:
             message = engine.aggregate(task, self.root, threads)
         else:
-            with ThreadPoolExecutor(task.shards) as pool:
+            with start_shard_threads(task.shards) as pool:
                 message, *_ = pool.map(run_shard, range(task.shards))
         self.model = ModelRef(path=task.output, digest=message.result["digest"])
 

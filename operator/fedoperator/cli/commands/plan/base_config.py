@@ -4,6 +4,7 @@ import json
 import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.common.errors import UsageError
 from fedoperator.forecast.model_shape import ModelShape, UnknownModelError, read_shape
 from fedtrain.common import file_status, installation
+from fedtrain.files.hub_connection import call_hub
 
 _FILE = "config.json"
 _HUB_SECONDS = 10.0
@@ -114,7 +116,8 @@ def _fetch(name: str, revision: str | None) -> dict[str, Any]:
         huggingface_hub.get_hf_file_metadata(url, timeout=_HUB_SECONDS)
         # In the usual cache, a snapshot without weights would mislead a later run that is offline.
         with tempfile.TemporaryDirectory() as cache:
-            file = huggingface_hub.hf_hub_download(name, _FILE, revision=revision, cache_dir=cache)
+            options: dict[str, Any] = {"revision": revision, "cache_dir": cache}
+            file = call_hub(partial(huggingface_hub.hf_hub_download, name, _FILE, **options))
             return _parse(Path(file))
     except Exception as error:  # the errors of its HTTP client differ between its versions
         # The error's text may hold a password from HF_ENDPOINT.
