@@ -171,8 +171,17 @@ int cudaGetDeviceProperties(struct cudaDeviceProp *properties, int device) {
         .warpSize = 32,
         .multiProcessorCount = 128,
         .maxThreadsPerBlock = 1024,
+        .memoryBusWidth = 384,
     };
     strcpy(properties->name, NAME);
+    return cudaSuccess;
+}
+
+/* Transformers chooses how to compute a mixture of experts by the memory's speed, here in kHz. */
+int cudaDeviceGetAttribute(int *value, enum cudaDeviceAttr attribute, int device) {
+    if (!is_device(device)) return fail(cudaErrorInvalidDevice);
+    if (attribute != cudaDevAttrMemoryClockRate) return fail(cudaErrorCallRequiresNewerDriver);
+    *value = 10'501'000;
     return cudaSuccess;
 }
 

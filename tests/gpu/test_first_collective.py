@@ -154,13 +154,11 @@ def test_a_wrong_interface_gets_its_remedy_from_the_real_backends(
 
 
 @pytest.mark.release
-@pytest.mark.parametrize(("nccl2", "bound"), [("1", "cuda:1"), ("0", "None")])
-def test_torch_picks_the_backend_that_the_simulation_replaces(
-    exchange: Exchange, nccl2: str, bound: str
-) -> None:
+@pytest.mark.parametrize("nccl2", ["1", "0"])
+def test_the_simulation_replaces_either_backend(exchange: Exchange, nccl2: str) -> None:
     after = "dist.all_reduce(torch.ones(1).to(local), group=dist.new_group()); "
     after += "print(f'<{rank} {dist.get_backend()} {dist.group.WORLD.bound_device_id}>')"
     script = a_script("", after=after)
     env = simulate() | {"TORCH_DIST_USE_NCCL2": nccl2}
     ended = exchange.run(script, exchange.init(), processes=2, env=env)
-    assert f"<1 cpu:gloo,cuda:nccl {bound}>" in ended.log, ended.log
+    assert "<1 cpu:gloo,cuda:nccl cuda:1>" in ended.log, ended.log

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import torch
 
+from fedtrain import compat
 from fedtrain.errors import ContractError
 from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.training.batches import Batch, Record, pad_records, widen_batch
@@ -121,6 +122,8 @@ def find_packing_obstacle(model: Any, tokenizer: Any = None) -> str | None:
         return "a record would see the records before it"
     if not row.logits.dist(alone) <= get_logit_tolerance(model) * alone.norm():
         return "a record would give other logits than alone"
+    if compat.ATTENTION.get(model.config.get_text_config()) == "eager":
+        return "the model's attention would store a score for every pair of tokens in a row"
     return None
 
 
