@@ -66,7 +66,7 @@ def leave_network() -> None:
 def warm_up() -> None:
     """Read the libraries once, so that no system pays for a cold page cache or for bytecode."""
     ours = "fedoperator.cli.main, fedtrain.recipes.sft.recipe, fedtrain.recipes.script"
-    theirs = "flwr, nvflare.client.hf, ray, trl.trainer.sft_trainer"
+    theirs = "flwr, nvflare.client.hf, trl.trainer.sft_trainer"
     for python, modules in ((sys.executable, ours), (environments.peers(), theirs)):
         environment = os.environ | {"PYTHONDONTWRITEBYTECODE": ""}
         subprocess.run(
@@ -145,7 +145,9 @@ def main() -> None:
     leave_network()
     warm_up()
     began, today = page.machine(), datetime.datetime.now(datetime.UTC).date()
-    results = {name: measure(name, plan, work) for name in options.system or systems.SYSTEMS}
+    # Flower's simulation needs Ray, which has no build for Python 3.15 yet.
+    chosen = options.system or [name for name in systems.SYSTEMS if name != "Flower"]
+    results = {name: measure(name, plan, work) for name in chosen}
     versions = page.versions(PACKAGES)
     versions += f", Flower {environments.version('flwr')}, FLARE {environments.version('nvflare')}"
     initial = f"Before training, the loss is {measure_loss(plan, None):.3f}."
