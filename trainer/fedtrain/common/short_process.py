@@ -1,4 +1,4 @@
-"""Makes a program that loads torch and Transformers start and exit sooner.
+"""Makes a program that loads torch and Transformers start and exit sooner, without Hub kernels.
 
 These settings affect the whole process, so only fedtrain's own programs use them, never the SDK.
 """
@@ -41,7 +41,10 @@ def forbid_hub_kernels() -> None:
 
 @contextlib.contextmanager
 def import_quickly(hide: Sequence[str] = UNUSED_FOR_TEXT) -> Iterator[None]:
-    """Import libraries without searching their objects for garbage, then or later."""
+    """Import libraries without searching their objects for garbage, then or later.
+
+    It also forbids Hub kernels, which must happen before those imports.
+    """
     global _frozen_imports
     forbid_hub_kernels()
     gc.disable()
