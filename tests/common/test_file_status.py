@@ -9,6 +9,7 @@ import pytest
 from fedtrain.common import file_status
 from fedtrain.privacy import ledger
 from tests.support.docs import ROOT
+from tests.support.failing_disk import fail_to_inspect
 
 CHECKS = (file_status.exists, file_status.is_file, file_status.is_dir, file_status.is_symlink)
 
@@ -20,9 +21,10 @@ def test_the_answers_are_those_of_pathlib(tmp_path, name):
     (tmp_path / "loop").symlink_to("loop")
     path = tmp_path / name
     assert [check(path) for check in CHECKS] == [getattr(path, one.__name__)() for one in CHECKS]
+    assert file_status.lexists(path) == os.path.lexists(path)
 
 
-@pytest.mark.parametrize("check", CHECKS)
+@pytest.mark.parametrize("check", [*CHECKS, file_status.lexists])
 def test_other_errors_are_raised(tmp_path, check):
     with pytest.raises(OSError, match="too long"):
         check(tmp_path / ("x" * 300))
@@ -32,14 +34,7 @@ def test_other_errors_are_raised(tmp_path, check):
 @pytest.mark.parametrize("number", [errno.EACCES, errno.EIO, errno.ESTALE])
 def test_a_ledger_does_not_escape_a_site_that_cannot_be_read(tmp_path, monkeypatch, number):
     (tmp_path / "north").mkdir()
-    real = os.stat
-
-    def fail_at_the_site(path, **options):
-        if str(path) == str(tmp_path / "privacy/site"):
-            raise OSError(number, os.strerror(number))
-        return real(path, **options)
-
-    monkeypatch.setattr(os, "stat", fail_at_the_site)  # Root may read every folder.
+    fail_to_inspect(monkeypatch, tmp_path / "privacy/site", number)
     with pytest.raises(OSError, match=os.strerror(number)):
         ledger.read(tmp_path / "north")
 

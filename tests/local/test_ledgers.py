@@ -14,6 +14,7 @@ from fedoperator.local import ledgers
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.privacy import ledger
+from tests.support.failing_disk import fail_to_inspect
 from tests.support.local.federation import Federation
 from tests.support.privacy.ledger_entries import LINE
 from tests.support.rounds.simulator import a_training
@@ -93,6 +94,14 @@ def test_a_participant_that_skips_a_training_keeps_its_ledger(tmp_path: Path, fi
     third = Run(tmp_path, "third", "second").train()
     assert third.counted == ["first", "third"]
     assert ledger.read(third.scratch).limit == ledger.Limit(epsilon=20, delta=1e-5)
+
+
+@pytest.mark.promise
+def test_an_earlier_ledger_that_cannot_be_inspected_is_not_skipped(tmp_path, first, monkeypatch):
+    Run(tmp_path, "second", "first", name="south").start()
+    fail_to_inspect(monkeypatch, first.scratch / ledger.FOLDER)
+    with pytest.raises(UsageError, match="cannot be copied"):
+        Run(tmp_path, "third", "second").start()
 
 
 @pytest.mark.promise

@@ -24,6 +24,7 @@ from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.ledger.location import Location
 from fedtrain.errors import DataError
 from fedtrain.privacy import ledger
+from tests.support.failing_disk import fail_to_inspect
 from tests.support.sites.audit_logs import read_entries
 from tests.support.sites.offers import NOW
 from tests.support.sites.owner_forms import OwnerPage
@@ -79,6 +80,23 @@ def test_without_a_limit_an_equal_uid_does_not_pass_for_the_first_training(sites
     spend(sites[0])
     with pytest.raises(DataError, match="limit of epsilon 3"):
         sites[1].train(sites[1].start(budget=WHOLE))
+
+
+@pytest.mark.parametrize("number", [errno.EACCES, errno.EIO, errno.ESTALE])
+def test_a_study_that_cannot_be_inspected_stays_within_the_limit(sites, monkeypatch, number):
+    privacy("limit", 4)
+    fail_to_inspect(monkeypatch, sites[0].root / "membership", number)
+    with pytest.raises(OSError, match="membership"):
+        ledger.read(Location(sites[0].root).folder)
+    with pytest.raises(OSError, match="membership"):
+        account.list_sharing(sites[1].root)
+
+
+def test_a_closed_folder_beside_the_studies_is_ignored(sites, monkeypatch):
+    closed = account.find_home() / "lost+found"
+    closed.mkdir()
+    fail_to_inspect(monkeypatch, closed / "membership", errno.EACCES)
+    assert account.list_sharing(sites[0].root) == [site.root for site in sites]
 
 
 def test_an_exemption_belongs_to_one_membership(sites):

@@ -7,7 +7,6 @@ so it only gets a warning.
 
 import contextlib
 import json
-import os
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -38,9 +37,9 @@ def carry_over(training: Training, spec: TrainingSpec, machine: Machine) -> None
     others = _list_other_runs(training, machine)
     ancestors, is_new = _list_ancestors(earlier), training.status.started_at is None
     for party in spec.parties:
-        used = _list_scratches(ancestors, party)
-        source = used[0] if used else earlier.scratch(party.name)
         try:
+            used = _list_scratches(ancestors, party)
+            source = used[0] if used else earlier.scratch(party.name)
             _follow_claim(training, party, used, machine)
             first = ledger.read(source)
             scratches = ((run, run.scratch(party.name)) for run in others)
@@ -193,7 +192,7 @@ def _list_scratches(ancestors: Mapping[RunDir, Training | None], party: Particip
     return [
         path
         for path in paths
-        if file_status.is_symlink(path) or os.path.isdir(path / ledger.FOLDER)
+        if file_status.is_symlink(path) or file_status.is_dir(path / ledger.FOLDER)
     ]
 
 

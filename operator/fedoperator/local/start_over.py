@@ -6,7 +6,6 @@ folders stay, because they may hold ledgers, and keep each training's files apar
 """
 
 import itertools
-import os
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +13,7 @@ from fedoperator.api.training import Training
 from fedoperator.common.errors import UsageError
 from fedoperator.local import validation
 from fedoperator.runtime.run_directory import RunDir
+from fedtrain.common import file_status
 
 _MOVED = (
     *("exchange", "children", "rounds", "logs", "base", "base-folder.txt", "tracking"),
@@ -43,10 +43,10 @@ def is_needed(document: dict[str, Any], old: Training) -> bool:
 def set_aside(folder: RunDir) -> Path:
     """Move the training in the locked `folder` to a new subfolder, and return that."""
     candidates = (folder.root / f"earlier-{number}" for number in itertools.count(1))
-    target = next(path for path in candidates if not os.path.lexists(path))
+    target = next(path for path in candidates if not file_status.lexists(path))
     target.mkdir()
     for name in _MOVED:
-        if os.path.lexists(folder.root / name):
+        if file_status.lexists(folder.root / name):
             (folder.root / name).rename(target / name)
     folder.create_subfolders()
     return target

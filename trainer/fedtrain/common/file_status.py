@@ -1,7 +1,8 @@
 """Tells whether a path exists and what it is, and raises OSError if that is unknown.
 
-The methods of `Path` answer False after any error, so a ledger or a checkpoint in a closed folder
-or on a failing share would pass for one that was never written.
+`Path` and `os.path` answer False after any error, so a ledger or a checkpoint in a closed folder or
+on a failing share would pass for one that was never written. Use `os.path` only where that answer
+is harmless, such as for a name that a user has typed.
 """
 
 import errno
@@ -14,6 +15,11 @@ _MISSING = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 def exists(path: Path) -> bool:
     return _read_mode(path) is not None
+
+
+def lexists(path: Path) -> bool:
+    """Like `exists`, but a link counts even if its target is missing."""
+    return _read_mode(path, follow_symlinks=False) is not None
 
 
 def is_file(path: Path) -> bool:

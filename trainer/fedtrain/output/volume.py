@@ -47,7 +47,7 @@ def is_written(task: OutputTask, target: Path) -> bool:
 def require_free(task: OutputTask, target: Path) -> None:
     """Raise ContractError (OutputExists) if `target` has anything but an unfinished copy."""
     publication.refresh_path(target)
-    if not os.path.lexists(target):
+    if not file_status.lexists(target):
         return
     own = {_name_list(task), *_list_copied(task, target)}
     if file_status.is_dir(target) and all(

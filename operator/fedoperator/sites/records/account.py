@@ -29,23 +29,28 @@ def find_home() -> Path:
 
 
 def is_membership(root: Path) -> bool:
-    return os.path.exists(root / _MEMBERSHIP_FILE)
+    return file_status.exists(root / _MEMBERSHIP_FILE)
 
 
 def is_home(folder: Path) -> bool:
-    return os.path.isfile(folder / _ID_FILE)
+    return file_status.is_file(folder / _ID_FILE)
 
 
 def list_memberships(home: Path) -> list[Path]:
     """Raises OSError if one may be hidden, because its tasks may have spent from the limit."""
-    if not os.path.isdir(home):
+    if not file_status.is_dir(home):
         return []
-    paths = [home / name for name in sorted(os.listdir(home))]
-    for path in paths:
-        # Other folders, such as a volume's lost+found, need not be readable.
-        if _MEMBERSHIP_NAME.fullmatch(path.name) and os.path.isdir(path):
-            os.listdir(path)
-    return [path for path in paths if is_membership(path)]
+    memberships = []
+    for name in sorted(os.listdir(home)):
+        try:
+            if is_membership(home / name):
+                os.listdir(home / name)  # a glob would skip its tasks in silence
+                memberships.append(home / name)
+        except PermissionError:
+            # Other folders, such as a volume's lost+found, need not be readable.
+            if _MEMBERSHIP_NAME.fullmatch(name):
+                raise
+    return memberships
 
 
 def list_sharing(root: Path) -> list[Path]:

@@ -81,7 +81,7 @@ class ResultDownload:
         Raises ResultInvalid, ModelDamaged, OSError, GatewayRejected and RequestCancelled.
         """
         target, notice, fault = self._choose_target(), self.notice, ""
-        if not os.path.lexists(target):
+        if not file_status.lexists(target):
             self._recover()
             download.check_space(self._staging, 2 * self.size, "it")  # the model and its export
             if rebuild is not None and not file_status.exists(self._received):
@@ -106,7 +106,7 @@ class ResultDownload:
         notice, models = self.notice, storage.list_models(self.folder, training)
         # Patches only lead forward, and the best model may be older than those at the site.
         models = [path for path in models if int(path.parent.name) <= notice.round]
-        has_begun = os.path.lexists(storage.unfinished_folder(self._received))
+        has_begun = file_status.lexists(storage.unfinished_folder(self._received))
         if has_begun or not models or contract.MANIFEST_FILE not in notice.files:
             return None
         base = models[-1]
@@ -141,7 +141,7 @@ class ResultDownload:
             where = str(target)
             if tuned.claim is not None:  # the agent cannot mount it
                 where = figures.locate_adapted(self.folder, name, tuned)
-            elif not os.path.lexists(target):
+            elif not file_status.lexists(target):
                 try:
                     self._copy_adapted(client, name, tuned.folder, target)
                 except (OSError, ValueError) as error:
@@ -165,7 +165,7 @@ class ResultDownload:
         name = contract.training_folder(self.entry.name, self.uid)
         for number in itertools.count(1):
             path = self._staging.with_name(name if number == 1 else f"{name}-{number}")
-            if not os.path.lexists(path):
+            if not file_status.lexists(path):
                 break
             with contextlib.suppress(UsageError):  # the owner has put something else there
                 found = final_models.read_result(path)
