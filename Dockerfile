@@ -7,7 +7,7 @@
 #
 # The target recipes-cpu, near the end, is recipes without CUDA.
 #
-# For other GPUs or older drivers, trainer and recipes take the build arguments TORCH, TORCHVISION
+# For other GPUs, such as AMD's, trainer and recipes take the build arguments TORCH, TORCHVISION
 # and TORCH_INDEX, which docs/reference/hardware.md describes.
 #
 # `make images` gives them the labels of a release.
