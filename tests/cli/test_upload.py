@@ -15,6 +15,7 @@ from fedoperator.common.errors import UsageError
 from fedtrain.files import base_model
 from fedtrain.privacy import ledger
 from tests.support.claim_folders import execute_here, read_files, write_files
+from tests.support.failing_disk import fail_to_inspect, fail_to_list
 
 LARGE = 3 * receiver.WINDOW + 5
 
@@ -158,3 +159,12 @@ def test_a_claim_with_a_ledger_is_never_written(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="privacy ledger"):
         send(write_files(tmp_path / "folder", {"a": b"1"}), tmp_path / "claim")
     assert ledger.read(tmp_path / "claim").own_limit.epsilon == 3
+
+
+@pytest.mark.promise
+def test_a_ledger_on_a_failing_share_is_not_overlooked(tmp_path, monkeypatch):
+    ledger.set_limit(tmp_path, 3, 1e-5)
+    fail_to_inspect(monkeypatch, tmp_path / ledger.FOLDER)
+    fail_to_list(monkeypatch, tmp_path / ledger.FOLDER)
+    with pytest.raises(OSError, match="Input/output error"):
+        receiver.has_ledger(tmp_path)

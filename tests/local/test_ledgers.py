@@ -105,6 +105,14 @@ def test_an_earlier_ledger_that_cannot_be_inspected_is_not_skipped(tmp_path, fir
 
 
 @pytest.mark.promise
+def test_another_continuation_on_a_failing_share_is_not_skipped(tmp_path, first, monkeypatch):
+    Run(tmp_path, "other", "first").train()
+    fail_to_inspect(monkeypatch, tmp_path / "other/status.yaml")
+    with pytest.raises(UsageError, match=r"other/status\.yaml"):
+        Run(tmp_path, "second", "first").start()
+
+
+@pytest.mark.promise
 def test_a_continuation_without_a_limit_waits_for_one(tmp_path: Path) -> None:
     Run(tmp_path, "first").train()
     second = Run(tmp_path, "second", "first")

@@ -2,7 +2,6 @@
 
 import errno
 import io
-import os
 import shutil
 import subprocess
 import sys
@@ -21,6 +20,7 @@ from fedoperator.sites.records.ledger import overview, spending
 from fedoperator.sites.records.ledger.location import Location
 from fedtrain.privacy import ledger
 from fedtrain.privacy.step_meter import StepMeter
+from tests.support.failing_disk import fail_to_list
 from tests.support.privacy.ledger_entries import LINE
 from tests.support.sites.audit_logs import read_entries
 from tests.support.sites.owner_page import UID, OwnedSite, site
@@ -67,21 +67,6 @@ def copy_claim(root: Path, out: Path) -> Path:
     with tarfile.open(fileobj=io.BytesIO(packed.stdout), mode="r|") as archive:
         download.extract(archive, reader._FOLDERS, out)
     return out
-
-
-def deny_listing(monkeypatch, folder: Path) -> None:
-    """Imitate a missing permission, because the tests may run as root."""
-
-    def wrap(real):
-        def call(path="."):
-            if str(path) == str(folder):
-                raise PermissionError(errno.EACCES, "Permission denied", str(path))
-            return real(path)
-
-        return call
-
-    for name in ("listdir", "scandir"):
-        monkeypatch.setattr(os, name, wrap(getattr(os, name)))
 
 
 @pytest.mark.parametrize(("number", "is_resident"), [(1, False), (2, True)])
@@ -171,7 +156,7 @@ def test_a_folder_that_cannot_be_listed_gives_no_total(studies, run, monkeypatch
     in_ledger = own.shared_folder.parent, own.shared_folder, own.folder
     for folder in (*in_ledger, account.find_home(), other.root, other.root / "ledger-copies"):
         with monkeypatch.context() as patch:
-            deny_listing(patch, folder)
+            fail_to_list(patch, folder, errno.EACCES)
             assert "Permission denied" in run("show", code=1)
             assert "cannot be read" in overview.describe(studies[0].folder)["default"]
             assert "ledger cannot be read" in studies[0].read()
@@ -180,7 +165,7 @@ def test_a_folder_that_cannot_be_listed_gives_no_total(studies, run, monkeypatch
 @pytest.mark.parametrize("hidden", ["", "a.member", "b.member"])
 def test_nothing_is_spent_while_a_folder_cannot_be_listed(tmp_path, monkeypatch, hidden):
     ledger.record(tmp_path / "a.member/north", LINE)
-    deny_listing(monkeypatch, tmp_path / hidden)
+    fail_to_list(monkeypatch, tmp_path / hidden, errno.EACCES)
     with pytest.raises(PermissionError):
         ledger.record(tmp_path / "b.member/north", replace(LINE, uid="other"))
 

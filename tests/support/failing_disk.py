@@ -4,16 +4,22 @@ import errno
 import os
 
 
-def fail_to_inspect(monkeypatch, failing, number=errno.EIO):
-    """Make `os.stat` and `os.lstat` raise an error for one path."""
+def fail_to_inspect(monkeypatch, path, number=errno.EIO):
+    _fail(monkeypatch, ("stat", "lstat"), path, number)
 
+
+def fail_to_list(monkeypatch, folder, number=errno.EIO):
+    _fail(monkeypatch, ("listdir", "scandir"), folder, number)
+
+
+def _fail(monkeypatch, functions, failing, number):
     def wrap(real):
-        def inspect(path, **options):
-            if str(path) == str(failing):
+        def call(path=".", **options):
+            if str(path).rstrip("/") == str(failing):
                 raise OSError(number, os.strerror(number), str(path))
             return real(path, **options)
 
-        return inspect
+        return call
 
-    for name in ("stat", "lstat"):
+    for name in functions:
         monkeypatch.setattr(os, name, wrap(getattr(os, name)))

@@ -53,7 +53,8 @@ def default_to_account(
     try:
         memberships = account.list_memberships(home or account.find_home())
     except OSError as error:
-        raise UsageError(f"the account's sites cannot be listed: {error}") from error
+        remedy = f"name a site with -n or --out, or set ${account.HOME_ENV}"
+        raise UsageError(f"the account's sites cannot be listed: {error}; {remedy}") from error
     roots = [root for root in memberships if is_agent_folder(root)]
     if len(roots) > 1 and (consent or uid):
         roots = [root for root in roots if _has_request(root, consent, uid)] or roots

@@ -156,14 +156,20 @@ def _find_earlier(training: Training) -> RunDir | None:
 
 def _list_other_runs(training: Training, machine: Machine) -> list[RunDir]:
     """The runs next to --out, to the manifest, and to the earlier training. Each continuation that
-    `fedtrain init --from` writes has a project of its own, in or beside the others."""
+    `fedtrain init --from` writes has a project of its own, in or beside the others. Raises
+    UsageError."""
     places = {machine.folder.root.parent, machine.scripts}
-    if (earlier := _find_earlier(training)) is not None:
-        places.add(earlier.root.parent)
-        projects = [place for place in places if file_status.exists(place / MANIFEST)]
-        for home in {*projects, *(project.parent for project in projects)}:
-            places.update(file.parent for file in home.glob(f"*/{MANIFEST}"))
-    found = {path.parent.resolve() for place in places for path in place.glob("*/status.yaml")}
+    found = set[Path]()
+    try:
+        if (earlier := _find_earlier(training)) is not None:
+            places.add(earlier.root.parent)
+            projects = [place for place in places if file_status.exists(place / MANIFEST)]
+            for home in {*projects, *(project.parent for project in projects)}:
+                places.update(file_status.list_folders_with(home, MANIFEST))
+        for place in places:
+            found.update(map(Path.resolve, file_status.list_folders_with(place, "status.yaml")))
+    except OSError as error:
+        raise UsageError(f"cannot look for the privacy ledgers of nearby runs: {error}") from error
     return [RunDir(root) for root in sorted(found - {machine.folder.root})]
 
 

@@ -40,6 +40,7 @@ from fedoperator.sites.records.results.history import Entry, History
 from fedtrain import contract
 from fedtrain.contract import ANSWERS_FOLDER, PASSAGES_FILE, RECIPE_FILE, ModelRef, Role
 from fedtrain.privacy import ledger
+from tests.support.failing_disk import fail_to_inspect
 from tests.support.privacy.ledger_entries import LINE
 from tests.support.sites import owner_page
 from tests.support.sites.agent import Agent, agent, over, pause_process
@@ -436,6 +437,21 @@ def test_a_damaged_model_is_not_stored_until_the_coordinator_repairs_it(site: Si
     assert final_models.list_results(site.folder.root) == []
     assert "run the same command again" in site.keeper.explain_absence("fault")
     damage(site.original / "model.safetensors")
+    site.reports()
+    site.assert_complete()
+
+
+def test_a_failing_disk_does_not_end_the_agent(site, monkeypatch):
+    def fail(path):
+        fail_to_inspect(patch, unfinished := real(path))
+        return unfinished
+
+    real = storage.unfinished_folder
+    site.take_part()
+    with monkeypatch.context() as patch:
+        patch.setattr(storage, "unfinished_folder", fail)
+        site.hear("Succeeded")
+        site.reports("SiteDiskFailed")
     site.reports()
     site.assert_complete()
 

@@ -130,7 +130,8 @@ def write_empty(target: Path) -> None:
 
 
 def _list_states(folder: Path) -> dict[Attempt, Path]:
-    names = ((_ATTEMPT.fullmatch(f.parent.name), f.parent) for f in folder.glob(f"*/{STATE_FILE}"))
+    saved = file_status.list_folders_with(folder, STATE_FILE)
+    names = ((_ATTEMPT.fullmatch(path.name), path) for path in saved)
     return {(int(name[1]), int(name[2])): path for name, path in names if name is not None}
 
 

@@ -1,13 +1,15 @@
-"""Tells whether a path exists and what it is, and raises OSError if that is unknown.
+"""Inspects files and folders, and raises OSError if the answer is unknown.
 
-`Path` and `os.path` answer False after any error, so a ledger or a checkpoint in a closed folder or
-on a failing share would pass for one that was never written. Use `os.path` only where that answer
+After any error, `Path` and `os.path` answer False, and a glob finds nothing, so a ledger or a
+checkpoint on a failing share would pass for one that was never written. Use them only where that
 is harmless, such as for a name that a user has typed.
 """
 
+import contextlib
 import errno
 import os
 import stat
+from collections.abc import Iterator
 from pathlib import Path
 
 _MISSING = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
@@ -32,6 +34,25 @@ def is_dir(path: Path) -> bool:
 
 def is_symlink(path: Path) -> bool:
     return stat.S_ISLNK(_read_mode(path, follow_symlinks=False) or 0)
+
+
+def list_folders_with(folder: Path, name: str) -> list[Path]:
+    """The subfolders that have a file `name`. Closed ones, which other users own, are left out."""
+    found = []
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError, PermissionError):
+        for path in sorted(folder.iterdir()):
+            with contextlib.suppress(PermissionError):
+                if exists(path / name):
+                    found.append(path)
+    return found
+
+
+def walk(folder: Path) -> Iterator[Path]:
+    """Every path below `folder`, each before its contents. Links are not followed."""
+    for path in sorted(folder.iterdir()):
+        yield path
+        if stat.S_ISDIR(path.lstat().st_mode):
+            yield from walk(path)
 
 
 def _read_mode(path: Path, *, follow_symlinks: bool = True) -> int | None:

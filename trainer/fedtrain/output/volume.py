@@ -51,7 +51,7 @@ def require_free(task: OutputTask, target: Path) -> None:
         return
     own = {_name_list(task), *_list_copied(task, target)}
     if file_status.is_dir(target) and all(
-        str(path.relative_to(target)) in own for path in target.rglob("*")
+        str(path.relative_to(target)) in own for path in file_status.walk(target)
     ):
         return
     message = (
@@ -151,7 +151,7 @@ def _remove_unfinished(task: OutputTask, target: Path) -> None:
 
 def _copy(task: OutputTask, staging: Path, target: Path) -> None:
     require_free(task, target)
-    names = sorted(str(path.relative_to(staging)) for path in staging.rglob("*"))
+    names = sorted(str(path.relative_to(staging)) for path in file_status.walk(staging))
     names.sort(key=lambda name: name == OUTPUT_RECEIPT_FILE)
     target.mkdir(exist_ok=True)
     with (target / _name_list(task)).open("x", encoding="utf-8") as listing:

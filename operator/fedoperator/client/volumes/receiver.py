@@ -49,8 +49,11 @@ def hash_file(path: Path) -> Any:
 
 def has_ledger(root: Path) -> bool:
     """Whether the folder is a participant's scratch with a privacy ledger or a limit."""
-    folder = root / "privacy"
-    return folder.is_dir() and not {"lock", "ledger.json"}.isdisjoint(os.listdir(folder))
+    try:
+        names = os.listdir(root / "privacy")
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return "lock" in names or "ledger.json" in names
 
 
 def compare(root: Path, entries: Entries, below: str = "") -> Iterator[tuple[str, bool]]:

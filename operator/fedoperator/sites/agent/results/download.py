@@ -106,7 +106,8 @@ class ResultDownload:
         notice, models = self.notice, storage.list_models(self.folder, training)
         # Patches only lead forward, and the best model may be older than those at the site.
         models = [path for path in models if int(path.parent.name) <= notice.round]
-        has_begun = file_status.lexists(storage.unfinished_folder(self._received))
+        # An error here would end the agent, whereas the download reports it and tries again.
+        has_begun = os.path.lexists(storage.unfinished_folder(self._received))
         if has_begun or not models or contract.MANIFEST_FILE not in notice.files:
             return None
         base = models[-1]
