@@ -9,7 +9,7 @@ import pytest
 from fedtrain.common import file_status
 from fedtrain.privacy import ledger
 from tests.support.docs import ROOT
-from tests.support.failing_disk import fail_to_inspect
+from tests.support.failing_disk import fail_to_inspect, fail_to_list
 
 CHECKS = (file_status.exists, file_status.is_file, file_status.is_dir, file_status.is_symlink)
 
@@ -28,6 +28,29 @@ def test_the_answers_are_those_of_pathlib(tmp_path, name):
 def test_other_errors_are_raised(tmp_path, check):
     with pytest.raises(OSError, match="too long"):
         check(tmp_path / ("x" * 300))
+
+
+def test_a_walk_finds_what_a_glob_does_or_raises(tmp_path, monkeypatch):
+    (tmp_path / "a/b").mkdir(parents=True)
+    (tmp_path / "a/b/.hidden").touch()
+    (tmp_path / "a.txt").touch()
+    (tmp_path / "link").symlink_to("a")
+    assert list(file_status.walk(tmp_path)) == sorted(tmp_path.rglob("*"))
+    fail_to_list(monkeypatch, tmp_path / "a/b")
+    with pytest.raises(OSError, match="Input/output error"):
+        list(file_status.walk(tmp_path))
+
+
+def test_a_search_skips_closed_folders_but_not_failing_ones(tmp_path, monkeypatch):
+    for name in ("closed", "open"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "state").touch()
+    fail_to_inspect(monkeypatch, tmp_path / "closed/state", errno.EACCES)
+    assert file_status.list_folders_with(tmp_path, "state") == [tmp_path / "open"]
+    assert file_status.list_folders_with(tmp_path / "missing", "state") == []
+    fail_to_list(monkeypatch, tmp_path)
+    with pytest.raises(OSError, match="Input/output error"):
+        file_status.list_folders_with(tmp_path, "state")
 
 
 @pytest.mark.promise
