@@ -53,8 +53,9 @@ finally:
 
 def inherited_environment() -> dict[str, str]:
     """The variables that a test's processes inherit. They must use the same kernels of torch as
-    the test, which draw other random numbers for each instruction set, and see the same GPUs."""
-    names = ("PATH", "ATEN_CPU_CAPABILITY")
+    the test, which draw other random numbers for each instruction set, and see the same GPUs.
+    As in a pod, they download no kernels from the Hub."""
+    names = ("PATH", "ATEN_CPU_CAPABILITY", "USE_HUB_KERNELS")
     inherited = {name: os.environ[name] for name in names if name in os.environ}
     return inherited | simulated_gpu.select_variables()
 
