@@ -125,7 +125,6 @@ def test_a_model_that_cannot_be_packed_is_padded_without_an_error(tmp_path, capf
     ("kind", "options"),
     [
         ("llama", {"attention_dropout": 1e-9}),
-        ("gemma2", {"attn_logit_softcapping": 1.0, "sliding_window": WINDOW}),
         ("doge", {}),  # it computes with its mask
     ],
 )
@@ -133,6 +132,16 @@ def test_dropout_and_unusual_attention_keep_the_mask(tmp_path, capfd, kind, opti
     apart, paths = compare_steps(save_model(tmp_path, kind, **options), bf16=False)
     assert paths == {"mask"}
     assert apart < FLOAT32
+    assert "keeps its mask" in "".join(capfd.readouterr())
+
+
+@for_release
+def test_a_soft_cap_is_packed_only_on_request_and_keeps_the_mask(tmp_path, capfd):
+    folder = save_model(tmp_path, "gemma2", attn_logit_softcapping=1.0, sliding_window=WINDOW)
+    expected, by_default = take_step(folder, bf16=False)
+    found, on_request = take_step(folder, bf16=False, packing=True)
+    assert (by_default, on_request) == ({"padded"}, {"mask"})
+    assert found.dist(expected) / expected.norm() < FLOAT32
     assert "keeps its mask" in "".join(capfd.readouterr())
 
 

@@ -31,14 +31,14 @@ def record_varlen_calls():
     return mock.patch.object(varlen, "varlen_attn", wraps=varlen.varlen_attn)
 
 
-def take_step(folder, *, bf16, lora=True, fsdp=False, size=None, kind=SFT, **more):
+def take_step(folder, *, bf16, lora=True, fsdp=False, size=None, packing=False, kind=SFT, **more):
     """The gradient of a step, and the set of ways in which it computed attention."""
     torch.manual_seed(0)
     recipe = build_recipe(
         kind, folder, rank=4 if lora else None, bf16=bf16, maxLength=128, fsdp=fsdp, **more
     )
     tuning = recipe.settings
-    runner = ModelRunner(recipe, bf16=bf16, micro_batch_size=size, fsdp=fsdp)
+    runner = ModelRunner(recipe, bf16=bf16, micro_batch_size=size, packing=packing, fsdp=fsdp)
     loop, records, gradients = OrdinaryLoop(runner), make_records(), []
     runner.fit_training(records, tuning, has_moments=False)
 
