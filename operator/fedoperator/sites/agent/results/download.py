@@ -142,7 +142,7 @@ class ResultDownload:
             where = str(target)
             if tuned.claim is not None:  # the agent cannot mount it
                 where = figures.locate_adapted(self.folder, name, tuned)
-            elif not file_status.lexists(target):
+            elif not os.path.lexists(target):  # after an error, the copy below reports it
                 try:
                     self._copy_adapted(client, name, tuned.folder, target)
                 except (OSError, ValueError) as error:
