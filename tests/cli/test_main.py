@@ -2,6 +2,7 @@
 that it uses.
 """
 
+import contextlib
 import io
 import os
 import subprocess
@@ -202,3 +203,26 @@ def test_a_full_disk_takes_one_line(tmp_path: Path) -> None:
     ended = subprocess.run(command, capture_output=True, text=True, timeout=60)
     [line] = ended.stderr.splitlines()
     assert (ended.returncode, line.startswith("cannot write")) == (1, True)
+
+
+@pytest.mark.parametrize("command", ["site models --out", "site log --out"])
+def test_a_closed_folder_takes_one_line(command, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    tmp_path.chmod(0o755)
+    Path("closed").mkdir()
+    arguments = [*command.split(), "./closed"]
+    main.main(arguments)  # This imports the modules, which another user may be unable to read.
+    capsys.readouterr()
+
+    Path("closed").chmod(0)
+    with contextlib.ExitStack() as stack:
+        stack.callback(Path("closed").chmod, 0o755)
+        if os.geteuid() == 0:  # root may read everything
+            os.seteuid(65534)
+            stack.callback(os.seteuid, 0)
+        code = main.main(arguments)
+
+    [line] = capsys.readouterr().err.splitlines()
+    assert code == 1
+    assert "closed" in line
+    assert "Permission denied" in line
