@@ -127,6 +127,24 @@ async def test_more_pods_than_are_asked_about_wait_for_the_same(harness):
     assert status["message"].endswith("exceeded quota: team")
 
 
+async def test_a_warning_does_not_displace_the_events_of_the_same_moment(harness):
+    posted = []
+
+    def refuses(method, path, body):
+        if method == "POST" and path.endswith("/events"):
+            posted.append(body["reason"])
+        if method == "DELETE":
+            raise errors.RequestRejected("policy 'audit' denied request")
+
+    harness.request_hook = refuses
+    await harness.apply(a_training(rounds=3))
+    for _ in range(8):
+        await harness.settle()
+        await harness.succeed_all()
+    assert {"Refused", "RoundStarted"} <= set(posted)
+    assert [reason for reason, _ in await harness.events()] == posted
+
+
 async def test_a_round_continues_where_events_cannot_be_read(harness):
     """A cluster may store events in an etcd of their own, which can fail; the operator reads events
     only to explain why a Job waits.

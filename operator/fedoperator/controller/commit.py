@@ -7,6 +7,7 @@ For each workload in the plan, `resources.jobs` builds the Job that is created h
 
 import asyncio
 import functools
+import itertools
 import logging
 import secrets
 from collections.abc import Callable, Sequence
@@ -78,6 +79,8 @@ class Committer:
         self._name_servers = name_servers
         self._clock = clock
         self._defaults = defaults
+        self._event_numbers = itertools.count()
+        """Keeps the names of events apart, also if the clock has not moved between two posts."""
 
     async def commit(
         self,
@@ -395,7 +398,8 @@ class Committer:
     async def post_events_about(self, meta: Object, events: Sequence[Event]) -> None:
         """Post events about a training given only its metadata, as its spec may be unreadable."""
         now = self._clock()
-        for number, event in enumerate(events[:MAX_EVENTS]):
+        for event in events[:MAX_EVENTS]:
+            number = next(self._event_numbers)
             try:
                 await self._cluster.post_event(_build_event(meta, event, now, number))
             except errors.ClusterError as error:
