@@ -141,7 +141,9 @@ def test_the_copy_of_a_killed_agent_is_charged_first_and_only_once(sites):
     dead, alive = sites
     dead.train(dead.start(budget=WHOLE))
     marked = os.environ | {processes.MARKER_ENV: f"{dead.folder.children}/task"}
-    with subprocess.Popen([sys.executable, "-c", "input()"], stdin=-1, env=marked) as orphan:
+    command = [sys.executable, "-c", "print(flush=True); input()"]
+    with subprocess.Popen(command, stdin=-1, stdout=-1, env=marked) as orphan:
+        orphan.stdout.readline()  # Until it has started, /proc may not show its mark.
         work = alive.start(budget=WHOLE)
         assert orphan.wait(30) < 0
     with pytest.raises(DataError, match="limit of epsilon 3"):
