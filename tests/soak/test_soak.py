@@ -11,6 +11,7 @@ import pytest
 from tests.soak.__main__ import main, soak
 from tests.soak.searches import SEARCHES, SHORTEST, Search, choose_searches
 from tests.support.kubectl import ROOT
+from tests.support.local.federation import PATHS
 
 pytestmark = pytest.mark.release
 
@@ -76,7 +77,7 @@ def test_a_false_property_is_found_and_its_command_draws_the_same_example(tmp_pa
             f"{sys.executable} -m {command}",
             shell=True,
             cwd=tmp_path,
-            env={**os.environ, "PYTHONPATH": str(ROOT)},
+            env={**os.environ, "PYTHONPATH": os.pathsep.join([PATHS, str(ROOT)])},
             capture_output=True,
             text=True,
             timeout=120,
