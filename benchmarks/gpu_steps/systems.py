@@ -92,7 +92,7 @@ def train_with_trl(folder: Path, fields: Mapping[str, Any], steps: int, meter: M
         stand_ins["_forward_tile"] = lambda tile, *_, **__: tile.amax(1)
         stand_ins["_backward_tile"] = lambda tile, *_, **__: tile.neg_()
     elif simulated_gpu.is_active():  # no CPU kernel adds a product of bfloat16 to float32
-        stand_ins["_MM_OUT_DTYPE"] = False
+        stand_ins["_MM_OUT_DTYPE_DEVICES"] = ()
     with contextlib.ExitStack() as patches:
         for name, stand_in in stand_ins.items():
             patches.enter_context(mock.patch.object(chunked_logprob, name, stand_in))
