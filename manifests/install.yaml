@@ -16,8 +16,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 automountServiceAccountToken: false
 ---
@@ -30,8 +30,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
     grafana_dashboard: "1"
   annotations:
@@ -4673,12 +4673,12 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 data:
-  controllerImage: "registry.example.com/fedtrain/controller:0.11.0"
-  trainingPods: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"fetchEgress\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.11.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"supplementalGroups\":[],\"tolerations\":[]}"
+  controllerImage: "registry.example.com/fedtrain/controller:0.12.0"
+  trainingPods: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"fetchEgress\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.12.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"supplementalGroups\":[],\"tolerations\":[]}"
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -10894,7 +10894,7 @@ spec:
           message: 'existing participants can change only while the training is suspended; set suspend:
             true with the change, then false'
           fieldPath: .spec.participants
-        title: 0.11.0
+        title: 0.12.0
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -13256,7 +13256,7 @@ spec:
             type: object
         required:
         - spec
-        title: 0.11.0
+        title: 0.12.0
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -13553,8 +13553,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -13605,8 +13605,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -13622,8 +13622,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -13638,8 +13638,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -13660,8 +13660,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [""]
@@ -13679,8 +13679,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [coordination.k8s.io]
@@ -13700,8 +13700,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -13719,8 +13719,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -13740,8 +13740,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   selector:
@@ -13766,8 +13766,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: test
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   clusterIP: None
@@ -13788,8 +13788,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 1
@@ -13820,7 +13820,7 @@ spec:
       terminationGracePeriodSeconds: 30
       containers:
       - name: operator
-        image: "registry.example.com/fedtrain/controller:0.11.0"
+        image: "registry.example.com/fedtrain/controller:0.12.0"
         imagePullPolicy: IfNotPresent
         resources:
           limits:
@@ -13846,9 +13846,9 @@ spec:
         command: [python, -m, fedoperator]
         env:
         - name: FEDTRAIN_CONTROLLER_IMAGE
-          value: "registry.example.com/fedtrain/controller:0.11.0"
+          value: "registry.example.com/fedtrain/controller:0.12.0"
         - name: FEDTRAIN_TRAINING_PODS
-          value: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"fetchEgress\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.11.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"supplementalGroups\":[],\"tolerations\":[]}"
+          value: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"fetchEgress\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.12.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"supplementalGroups\":[],\"tolerations\":[]}"
         - name: FEDTRAIN_NAMESPACE
           value: ""
         - name: FEDTRAIN_LEASE_NAMESPACE
@@ -13927,8 +13927,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: tracker
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   failurePolicy: Ignore
@@ -13968,8 +13968,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: tracker
-    helm.sh/chart: fedtrain-0.11.0
-    app.kubernetes.io/version: "0.11.0"
+    helm.sh/chart: fedtrain-0.12.0
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   policyName: fedtrain-system-fedtrain-tracker

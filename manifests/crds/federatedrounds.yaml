@@ -2356,4 +2356,4 @@ spec:
             type: object
         required:
         - spec
-        title: 0.11.0
+        title: 0.12.0

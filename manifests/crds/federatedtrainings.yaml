@@ -6210,4 +6210,4 @@ spec:
           message: 'existing participants can change only while the training is suspended; set suspend:
             true with the change, then false'
           fieldPath: .spec.participants
-        title: 0.11.0
+        title: 0.12.0

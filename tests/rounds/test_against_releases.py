@@ -49,13 +49,7 @@ class Intended:
     reason: str
 
 
-INTENDED: list[Intended] = [
-    Intended(
-        release=LATEST,
-        seeds={SLOWER: [362, 365, 367, 368, 369, 371, 372, 376, 377]},
-        reason="The default quorum waits for slow members instead of training without them.",
-    ),
-]
+INTENDED: list[Intended] = []
 
 play_version = functools.cache(release_comparison.play_version)
 

@@ -21,6 +21,7 @@ RELEASES = {
     9: "88aa1be9",
     10: "db2b464d",
     11: "89c20bc2",
+    12: "4259a45d",
 }
 """The commit that released each format of stored data."""
 LATEST = RELEASES[max(RELEASES)]
