@@ -38,6 +38,12 @@ def test_the_records_and_the_window_are_read_from_the_mask(create, lengths, wind
     assert masking_utils.ALL_MASK_ATTENTION_FUNCTIONS["sdpa"] is masking_utils.sdpa_mask
 
 
+def test_a_model_may_slice_its_mask_and_needs_the_dense_one_only_for_a_part():
+    mask = create_mask(masking_utils.create_causal_mask)
+    assert mask[:, :, 0:, :] is mask
+    assert torch.equal(mask[:, :, -2:, :], mask.dense[:, :, -2:, :])
+
+
 @pytest.mark.parametrize(
     "pattern",
     [

@@ -10,7 +10,7 @@ import transformers
 from fedtrain import contract
 from fedtrain.contract import BASE_ENV, DATA_ENV, Role
 from fedtrain.errors import ContractError
-from fedtrain.recipes.sft import scorer
+from fedtrain.recipes.sft import cpu_cache, scorer
 from fedtrain.recipes.sft.generation import Generator
 from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.sft.template import Frame
@@ -266,3 +266,16 @@ def test_with_a_budget_the_weights_do_not_decide_how_long_generating_takes(site,
     recipe.model = model
     assert recipe.scorer._generator.generate(prompts) == expected
     assert rows == [len(prompts)] * LIMIT
+
+
+def test_layers_of_different_shapes_each_count_for_the_size_of_the_cache():
+    config = transformers.Gemma4TextConfig(
+        num_hidden_layers=2,
+        layer_types=["sliding_attention", "full_attention"],
+        head_dim=8,
+        num_key_value_heads=4,
+        attention_k_eq_v=True,
+        global_head_dim=16,
+        num_global_key_value_heads=1,
+    )
+    assert cpu_cache.count_token_bytes(config) == 2 * (4 * 8 + 1 * 16) * 4

@@ -133,6 +133,12 @@ class RecordMask:
     def dense(self) -> Tensor | None:
         return sdpa_mask(**self._arguments)
 
+    def __getitem__(self, index: tuple[slice, ...]) -> RecordMask | Tensor | None:
+        """Gemma 4 cuts its masks to the tokens whose logits it keeps, which usually are all."""
+        if all(part in (slice(None), slice(0, None)) for part in index):
+            return self
+        return None if self.dense is None else self.dense[index]
+
 
 def _find_row(
     *,
