@@ -21,6 +21,7 @@ from tests.support.models.checkpoints import (
     train,
 )
 from tests.support.models.language_model import TOKENS, a_language_model
+from tests.support.models.quantized import a_quantized_checkpoint
 
 pytestmark = pytest.mark.thorough
 
@@ -125,37 +126,6 @@ def test_an_adapter_is_merged_into_the_quantized_weights_that_it_was_trained_on(
     # With 8 bits, the training also rounded the activations.
     tolerance = 1e-4 if bits == 4 else 5e-2
     assert found.logits.dist(expected.logits) < tolerance * expected.logits.norm()
-
-
-def a_quantized_checkpoint(folder, method):
-    """A checkpoint whose files hold quantized weights."""
-    from safetensors.torch import load_file, save_file
-    from transformers import AutoConfig, AutoModelForCausalLM, BitsAndBytesConfig
-
-    sizes = {"vocab_size": 11, "hidden_size": 64, "intermediate_size": 64, "num_hidden_layers": 1}
-    sizes |= {"num_attention_heads": 2, "num_key_value_heads": 2, "head_dim": 32}
-    experts = {"num_local_experts": 2, "num_experts_per_tok": 1} if method == "mxfp4" else {}
-    config = AutoConfig.for_model("gpt_oss" if experts else "llama", **sizes, **experts)
-    torch.manual_seed(0)
-    AutoModelForCausalLM.from_config(config).save_pretrained(folder)
-    if method == "bitsandbytes":
-        four_bits = BitsAndBytesConfig(load_in_4bit=True)
-        model = AutoModelForCausalLM.from_pretrained(folder, quantization_config=four_bits)
-        return model.save_pretrained(folder)
-    tensors = {n: one.clone() for n, one in load_file(folder / "model.safetensors").items()}
-    for name in list(tensors):
-        if experts and name.endswith(("gate_up_proj", "down_proj")):
-            count, _, width = tensors.pop(name).shape
-            tensors[f"{name}_blocks"] = torch.randint(256, (count, width, 2, 16), dtype=torch.uint8)
-            tensors[f"{name}_scales"] = torch.full((count, width, 2), 120, dtype=torch.uint8)
-        elif not experts and name.endswith("_proj.weight"):
-            tensors[name] = (tensors[name] * 64).to(torch.float8_e4m3fn)
-            tensors[f"{name}_scale_inv"] = torch.full((2, 2), 1 / 64)
-    save_file(tensors, folder / "model.safetensors", {"format": "pt"})
-    config = json.loads((folder / "config.json").read_text())
-    config["quantization_config"] = {"quant_method": method}
-    config["quantization_config"] |= {} if experts else {"weight_block_size": [32, 32]}
-    return (folder / "config.json").write_text(json.dumps(config))
 
 
 @pytest.mark.parametrize("method", MERGEABLE_QUANTIZATIONS)

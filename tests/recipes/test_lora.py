@@ -8,6 +8,7 @@ from transformers import AutoModelForCausalLM
 from fedtrain.contract import BASE_ENV, TASK_ENV, encode_task
 from fedtrain.errors import ContractError
 from fedtrain.hf import merge
+from fedtrain.recipes.sft.recipe import SFT
 from fedtrain.recipes.sft.settings import SFTSettings
 from fedtrain.recipes.training.context import read_context
 from fedtrain.recipes.training.experts import has_trained_experts
@@ -15,6 +16,8 @@ from fedtrain.recipes.training.lora import add_lora
 from tests.support.models.adapters import Training
 from tests.support.models.checkpoints import a_multimodal_checkpoint, texts_of
 from tests.support.models.language_model import TOKENS, moved
+from tests.support.models.quantized import a_quantized_checkpoint
+from tests.support.recipes.parts import build_recipe
 from tests.support.recipes.sft import a_model
 
 pytestmark = [pytest.mark.thorough, pytest.mark.filterwarnings("ignore::UserWarning")]
@@ -138,6 +141,14 @@ def test_a_base_model_that_could_not_be_merged_is_refused():
     with pytest.raises(ContractError, match="gptq") as raised:
         add_lora(model, SFTSettings.create(), read_context(), 2, "CAUSAL_LM")
     assert raised.value.reason == "ModelUnsupported"
+
+
+@pytest.mark.parametrize("method", ["fp8", "mxfp4"])
+def test_files_that_are_quantized_otherwise_are_refused_for_nf4(tmp_path, method):
+    a_quantized_checkpoint(tmp_path, method)
+    with pytest.raises(ContractError, match=f"^recipe.quantization: .*{method}") as raised:
+        build_recipe(SFT, tmp_path, rank=2, quantization="NF4")
+    assert raised.value.reason == "BadParameter"
 
 
 @pytest.mark.parametrize("kind", ["qwen2_moe", "gemma3"])
