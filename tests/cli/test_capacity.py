@@ -62,6 +62,12 @@ def test_a_pod_that_fits_no_node_is_reported_with_the_resource() -> None:
     assert "a pod of b" in b
 
 
+def test_devices_of_a_class_are_not_missed_on_the_nodes_which_never_list_them() -> None:
+    limits = {"deviceclass.resource.kubernetes.io/gpu.nvidia.com": 4}
+    trainer = {"image": "a", "command": ["train"], "resources": {"limits": limits}}
+    assert short(ClusterCapacity(nodes=(ENOUGH,)), trainer=trainer) == []
+
+
 def test_half_the_room_on_each_of_two_nodes_is_not_enough() -> None:
     lacking = short(
         ClusterCapacity(nodes=(node(cpu="8", memory="1Gi"), node(cpu="1", memory="8Gi")))

@@ -6,6 +6,7 @@ each of a thousand participants would cost too much.
 
 from collections.abc import Iterator
 
+from fedoperator.api import accelerators
 from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.trainer import Resources
 from fedoperator.api.training import TrainingSpec
@@ -34,7 +35,7 @@ def find_problems(spec: TrainingSpec) -> Iterator[tuple[str, str]]:
 def find_mistakes(resources: Resources) -> Iterator[str]:
     requests, limits = resources.requests or {}, resources.limits or {}
     for name, amount in (requests | limits).items():
-        is_extended = "/" in name and "kubernetes.io/" not in name
+        is_extended = accelerators.is_extended(name)
         is_exclusive = is_extended or name.startswith("hugepages-")
         request, limit = requests.get(name, amount), limits.get(name)
         if "/" not in name and not is_exclusive and name not in _OVERCOMMITTED:
@@ -42,7 +43,7 @@ def find_mistakes(resources: Resources) -> Iterator[str]:
             yield f"Kubernetes has no resource {name}; use {known}"
         elif limit is None:
             if is_exclusive:
-                yield f"Kubernetes needs a limit for {name}; move it from requests to limits"
+                yield f"{name} needs a limit; move it from requests to limits"
         elif is_extended and parse_quantity(limit) % 1:
             yield f"{limit} of {name} is not a whole number; round it"
         elif is_exclusive and parse_quantity(request) != parse_quantity(limit):

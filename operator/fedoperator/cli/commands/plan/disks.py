@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 
+from fedoperator.api import accelerators
 from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.pod_defaults import PodDefaults
 from fedoperator.api.training import Training
@@ -142,7 +143,13 @@ def _group_by_claim(workloads: Sequence[Workload]) -> dict[str, list[Workload]]:
 
 def _has_room(node: View, wanted: Mapping[str, Decimal]) -> bool:
     room = node["status"].get("allocatable", {})
-    return all(parse_quantity(room.get(name, 0)) >= amount for name, amount in wanted.items())
+    amounts = drop_device_classes(wanted).items()
+    return all(parse_quantity(room.get(name, 0)) >= amount for name, amount in amounts)
+
+
+def drop_device_classes(wanted: Mapping[str, Decimal]) -> dict[str, Decimal]:
+    """The amounts that can be compared with a node's allocatable resources."""
+    return {name: one for name, one in wanted.items() if not accelerators.is_device_class(name)}
 
 
 def _admits(node: View, pod: View) -> bool:
