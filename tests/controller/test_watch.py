@@ -4,6 +4,7 @@ is.
 
 import asyncio
 import gc
+import json
 import threading
 from collections.abc import AsyncIterator
 
@@ -14,6 +15,8 @@ from kubernetes.aio import client as kubernetes
 
 from fedoperator.controller.watch import TrainingInformer
 from fedoperator.controller.work_queue import WorkQueue
+from fedoperator.kube.informer import Informer, WatchSpec
+from tests.support.tiers import for_release
 
 
 @pytest.fixture
@@ -68,6 +71,73 @@ async def test_a_failure_of_kopf_ends_the_watch_although_kopfs_shutdown_hangs(
     for task in gc.get_objects():
         if issubclass(type(task), asyncio.Task) and task.done() and not task.cancelled():
             task.exception()  # mark the task's exception as read, so that asyncio logs nothing
+
+
+class FailingWatch:
+    """An API server whose first watch ends with an error, while a second Job appears."""
+
+    def __init__(self, code: int, *, is_event: bool) -> None:
+        self._status = {"kind": "Status", "apiVersion": "v1", "code": code, "message": "failed"}
+        self._is_event = is_event
+        self._names = ["before"]
+
+    async def answer(self, request: web.BaseRequest) -> web.Response:
+        jobs = {"name": "jobs", "singularName": "job", "kind": "Job", "namespaced": True}
+        namespaces = {"name": "namespaces", "singularName": "namespace", "kind": "Namespace"}
+        verbs = {"namespaced": False, "verbs": ["list", "watch", "patch"]}
+        version = {"version": "v1"}
+        documents = {
+            "/api": {"versions": ["v1"]},
+            "/api/v1": {"resources": [namespaces | verbs]},
+            "/apis": {
+                "groups": [{"name": "batch", "preferredVersion": version, "versions": [version]}]
+            },
+            "/apis/batch/v1": {"resources": [verbs | jobs]},
+        }
+        if request.path in documents:
+            return web.json_response(documents[request.path])
+        if not request.query.get("watch"):
+            items = [{"metadata": {"name": name, "uid": name}} for name in self._names]
+            return web.json_response({"metadata": {"resourceVersion": "1"}, "items": items})
+        if "after" in self._names:
+            await asyncio.sleep(0.1)
+            return web.Response()
+        self._names.append("after")
+        if not self._is_event:
+            return web.json_response(self._status, status=self._status["code"])
+        return web.Response(text=json.dumps({"type": "ERROR", "object": self._status}) + "\n")
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("code", "is_event"),
+    [(504, True), (410, False), pytest.param(429, True, marks=for_release)],
+)
+async def test_an_error_in_a_watch_is_followed_by_a_new_list(code, is_event):
+    runner = web.ServerRunner(web.Server(FailingWatch(code, is_event=is_event).answer))
+    await runner.setup()
+    await web.TCPSite(runner, "127.0.0.1", 0).start()
+    configuration = kubernetes.Configuration()
+    configuration.host = f"http://127.0.0.1:{runner.addresses[0][1]}"
+    loop, before = asyncio.get_running_loop(), set(threading.enumerate())
+    seen = loop.create_future()
+
+    async def note(name: str, **_) -> None:
+        if name == "after":
+            loop.call_soon_threadsafe(seen.set_result, None)
+
+    informer = Informer(configuration, loop, "here", [WatchSpec("batch", "v1", "jobs", note)])
+    watching = asyncio.create_task(informer.run())
+    try:
+        await asyncio.wait([seen, watching], timeout=30, return_when=asyncio.FIRST_COMPLETED)
+        assert not watching.done(), watching.exception()
+        assert seen.done()
+    finally:
+        watching.cancel()
+        for thread in set(threading.enumerate()) - before:
+            if thread.name == "watch":
+                await asyncio.to_thread(thread.join, 60)
+        await runner.cleanup()
 
 
 JOB = {"metadata": {"labels": {"fedtrain.dev/training": "digits"}}, "spec": {}, "status": {}}
