@@ -1,12 +1,13 @@
 """`fedtrain run` fetches `model.base.hub`; a small server on this machine stands in for the hub."""
 
 import importlib
+import json
 import os
+import shutil
 import signal
 import sys
 import threading
 from collections.abc import Iterator
-from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,7 @@ from fedoperator.cli import main
 from fedoperator.common.errors import UsageError
 from fedoperator.local import base_model, validation
 from fedoperator.runtime.run_directory import RunDir
+from fedtrain.files import hub_connection
 from fedtrain.files.base_model import compute_digest
 from tests.support.hf_mirror import (
     EARLY_DIGEST,
@@ -188,21 +190,22 @@ def test_no_training_starts_on_a_cached_model_that_may_lack_files(
 ) -> None:
     cache_weights_and_config()
     hub.faults = {"revision": [503] * 10}
+    monkeypatch.setattr(hub_connection, "_RETRY_DELAYS", (0.0,))
     monkeypatch.setattr(constants, "HF_HUB_OFFLINE", bool(base))
-    # For a commit whose list of files is not cached, huggingface_hub 1.31 itself refuses.
-    library_may_refuse = "revision" in base and version("huggingface_hub").startswith("1.")
-    cause = "(may lack files|OfflineModeIsEnabled)" if library_may_refuse else "may lack files"
-    with pytest.raises(UsageError, match=rf"^spec.model.base.hub: .*{cause}"):
+    with pytest.raises(UsageError, match=r"^spec.model.base.hub: .*may lack files"):
         provide(a_training(None, **base), tmp_path)
 
 
-@pytest.mark.parametrize("library_keeps_lists", [True, False])
+@pytest.mark.parametrize("is_of_earlier_release", [True, False])
 def test_a_training_starts_offline_only_with_all_files_of_an_earlier_fetch(
-    hub: Mirror, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, library_keeps_lists: bool
+    hub: Mirror, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_of_earlier_release: bool
 ) -> None:
-    if not library_keeps_lists:  # as in huggingface_hub 1.5
-        monkeypatch.setattr("huggingface_hub.get_cached_repo_tree", None, raising=False)
     first = provide(a_training(), tmp_path / "first")
+    if is_of_earlier_release:  # It kept its own list, because huggingface_hub 1.5 kept none.
+        cached = snapshot(tmp_path).parents[1]
+        shutil.rmtree(cached / "trees")
+        names = list(REPOSITORIES["org/tiny"][OLD])
+        (cached / f"fedtrain-{OLD}.json").write_text(json.dumps(names))
     hub.stop()
     monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
     assert provide(a_training(), tmp_path / "second").status == first.status
@@ -236,6 +239,25 @@ def test_a_download_resumes_after_resets_and_server_errors(
     provide(a_training(), tmp_path)
     assert files_in(tmp_path / "base/hub") == files
     assert hub.starts == [0, 4000]
+
+
+@pytest.mark.parametrize("status", [429, 503])
+def test_a_busy_hub_is_asked_for_the_commit_again(hub: Mirror, tmp_path: Path, status: int) -> None:
+    hub.faults = {"revision": [status]}
+    assert provide(a_training(), tmp_path).status.base.commit == OLD
+
+
+@pytest.mark.parametrize(("seconds", "requests"), [(0, 3), (3600, 1)])
+def test_a_hub_that_stays_busy_is_given_up_without_blaming_the_network(
+    hub: Mirror, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seconds: int, requests: int
+) -> None:
+    monkeypatch.setattr(hub_connection, "_RETRY_DELAYS", (0.0, 0.0))
+    hub.faults = {"revision": [429] * 10}
+    hub.fault_headers = {"RateLimit": f'"api";r=0;t={seconds}'}
+    with pytest.raises(UsageError, match="429") as raised:
+        provide(a_training(), tmp_path)
+    assert "network" not in str(raised.value)
+    assert len(hub.faults["revision"]) == 10 - requests
 
 
 @pytest.mark.thorough
