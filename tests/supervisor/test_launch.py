@@ -4,6 +4,7 @@ The tests run real processes without torch.
 """
 
 import errno
+import importlib.metadata
 import itertools
 import os
 import signal
@@ -68,6 +69,15 @@ def test_a_participant_initialises_trains_and_evaluates(exchange: Any, numpy_scr
     }
     assert evaluated.message.result == {"samples": 4, "metrics": {"sum": 3.0}}
     assert exchange.receipt(exchange.evaluate()).digest is None
+
+
+@pytest.mark.promise
+def test_a_script_does_not_find_the_package_that_downloads_kernels(
+    exchange: Any, numpy_script: str
+) -> None:
+    assert importlib.metadata.version("kernels")
+    check = "import importlib.util\nassert importlib.util.find_spec('kernels') is None\n"
+    assert exchange.publish_initial(check + numpy_script).digest
 
 
 def test_a_receipt_at_the_start_is_the_result_and_nothing_is_run(

@@ -85,6 +85,7 @@ def choose_server(words: list[str], environment: dict[str, str], root: str) -> s
     """The kind of server for Python's arguments, or None if they need a real interpreter."""
     paths = environment.get("PYTHONPATH", "").split(os.pathsep)
     ours = {root, f"{root}/operator", f"{root}/trainer"}
+    ours.add(f"{root}/trainer/fedtrain/supervisor/startup")  # it hides what servers hide too
     # Other paths may have a released version or a sitecustomize, and LD_PRELOAD simulates GPUs.
     if f"{root}/trainer" not in paths or not ours.issuperset(paths) or "LD_PRELOAD" in environment:
         return None
