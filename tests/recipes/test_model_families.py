@@ -47,9 +47,16 @@ def compute_logits(model):
     return model.eval()(input_ids=ids, **decoder).logits
 
 
+def list_weights(folder):
+    names = load_file(folder / "model.safetensors")
+    return {name for name in names if not name.endswith(("_scale_inv", ".activation_scale"))}
+
+
 def run_card(folder, prompt):
     """What the code of the export's card prints for a prompt."""
     code = card_code.choose_code(folder).replace('"."', repr(str(folder)))
+    # Random weights would answer otherwise in the bfloat16 of their files.
+    code = code.replace("=adapter.revision", "=adapter.revision, dtype='float32'")
     code = code.replace("Your question", prompt).replace("Your text", prompt)
     with contextlib.redirect_stdout(io.StringIO()) as printed:
         exec(code, {})
@@ -70,10 +77,10 @@ def test_the_adapter_the_merged_model_and_predict_agree(site, tmp_path, predict,
     shutil.copy(site.out / RECIPE_FILE, merged)
     declared = getattr(transformers, family.architecture)
     assert json.loads((merged / "config.json").read_text())["architectures"] == [declared.__name__]
-    names = (load_file(folder / "model.safetensors").keys() for folder in (site.base, merged))
+    names = (list_weights(folder) for folder in (site.base, merged))
     assert family.vision is None or next(names) == next(names), "the vision tower is kept"
 
-    base = declared.from_pretrained(site.base)
+    base = declared.from_pretrained(site.base, dtype=torch.float32).float()
     before = compute_logits(base)
     after = compute_logits(peft.PeftModel.from_pretrained(base, site.out))
     assert (after - before).norm() > 0.05 * before.norm()
