@@ -128,7 +128,6 @@ nav:
   - Failures and reasons: reference/failures.md
   - Rules at a site: reference/site-rules.md
   - Glossary: reference/glossary.md
-  - The agent at a site: reference/site-agent.md
   - Rules for coordinating sites: reference/coordination.md
   - Private training loops: reference/private-loops.md
   - Language models: reference/models.md

@@ -1,7 +1,9 @@
 """Writes the Markdown of generated pages."""
 
+import ast
 import html
 import inspect
+import itertools
 import re
 from collections.abc import Iterable, Sequence
 
@@ -19,6 +21,18 @@ def flowing(text: str | None) -> str:
     """Join the lines of each paragraph of a docstring."""
     paragraphs = inspect.cleandoc(text or "").split("\n\n")
     return "\n\n".join(" ".join(paragraph.split()) for paragraph in paragraphs)
+
+
+def read_docstrings(source: str) -> dict[str, str]:
+    """The docstring below each assignment in the source of a module, or of an enum, by name."""
+    body = ast.parse(source).body
+    if isinstance(body[0], ast.ClassDef):
+        body = body[0].body
+    return {
+        ast.unparse(member.targets[0]): ast.literal_eval(following.value)
+        for member, following in itertools.pairwise(body)
+        if isinstance(member, ast.Assign) and isinstance(following, ast.Expr)
+    }
 
 
 def plain(text: str) -> str:

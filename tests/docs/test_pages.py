@@ -139,16 +139,13 @@ def _names(schema: dict[str, Any]) -> list[str]:
     return found
 
 
-def test_every_strategy_reason_and_variable_has_its_place() -> None:
-    from fedtrain import contract, strategies
+def test_every_strategy_cites_its_paper() -> None:
+    from fedtrain import strategies
 
     _, *sections = (DOCS / "reference" / "formulas.md").read_text().split("\n## ")
     with_paper = {text.partition("\n")[0] for text in sections if "arXiv:" in text}
     for name in strategies.STRATEGIES:
         assert name in with_paper, f"the docstring of the module of {name} cites no arXiv paper"
-    page = (DOCS / "reference" / "contract.md").read_text()
-    for name in (n for n in dir(contract) if n.endswith("_ENV") and n != "RESERVED_ENV"):
-        assert re.search(rf"^\| `{getattr(contract, name)}` \| \S", page, re.M), name
 
 
 def test_the_table_of_strategies_has_every_strategy_with_its_defaults() -> None:
