@@ -91,7 +91,7 @@ def _build_gemma4():
     text = _a_text_config(
         tokenizer,
         layer_types=["sliding_attention", "full_attention"],
-        global_head_dim=16,
+        global_head_dim=32,
         vocab_size_per_layer_input=len(tokenizer),
         hidden_size_per_layer_input=8,
         use_bidirectional_attention="vision",
