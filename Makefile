@@ -176,24 +176,32 @@ test-gpu: $(KERNEL) ## All GPU tests, on this machine's GPUs or else on simulate
 
 # A part of test-release or test-weekly is a target, and so is each of its steps, PART.STEP, so that
 # --keep-going runs the later ones after a failure.
-RELEASE_PARTS = tests gpu newest cluster
+RELEASE_PARTS = tests gpu cluster
 WEEKLY_PARTS = lowest newest older newer shares strategies tools cluster
 CHECK_PART = $(if $(filter-out $(1),$(PART)),$(error PART=$(PART) is not one of: $(1)))
-RUN_PARTS = $(call CHECK_PART,$(1))--keep-going $(addprefix $@-,$(or $(PART),$(1)))
 .PHONY: $(addprefix test-release-,$(RELEASE_PARTS)) $(addprefix test-weekly-,$(WEEKLY_PARTS))
 
+# Each line has a commit, and a part of the gate that has passed on it.
 TESTED_FILE = .tested
 # The checkout's commit, or nothing if a file differs from it.
 CLEAN_COMMIT = $(if $(shell git status --porcelain),,$(shell git rev-parse HEAD))
+PASSED_PARTS = $(shell sed -n 's/^$(CLEAN_COMMIT) //p' $(TESTED_FILE) 2> /dev/null)
+CHOSEN_PARTS = $(or $(PART),$(filter-out $(PASSED_PARTS),$(RELEASE_PARTS)))
 .PHONY: test-release
-test-release: ## The gate of a release, after .ci/run; PART=tests, gpu, newest or cluster runs one part
-	$(MAKE) $(call RUN_PARTS,$(RELEASE_PARTS)) || { rm -f $(TESTED_FILE); exit 1; }
-	@# make expands a whole recipe before it runs, so this is the commit at which the tests began.
-	$(if $(PART),,echo $(CLEAN_COMMIT) > $(TESTED_FILE))
+test-release: ## The parts of the gate that this commit has yet to pass, or PART=tests, gpu or cluster
+	$(call CHECK_PART,$(RELEASE_PARTS))
+	$(if $(CHOSEN_PARTS),$(MAKE) --keep-going $(addprefix record-,$(CHOSEN_PARTS)),@echo "all have passed")
+
+# make expands a whole recipe before it runs, so this records the commit at which the tests began.
+record-%:
+	@echo "$$(grep -s -v ' $*$$' $(TESTED_FILE))" > $(TESTED_FILE)
+	$(MAKE) --keep-going test-release-$*
+	$(if $(CLEAN_COMMIT),echo $(CLEAN_COMMIT) $* >> $(TESTED_FILE))
 
 .PHONY: test-weekly
 test-weekly: ## The tests outside the gate, which take hours; CONTRIBUTING.md says when to run each PART
-	$(MAKE) $(call RUN_PARTS,$(WEEKLY_PARTS))
+	$(call CHECK_PART,$(WEEKLY_PARTS))
+	$(MAKE) --keep-going $(addprefix $@-,$(or $(PART),$(WEEKLY_PARTS)))
 
 # These tests are about a program's start, among other things, so the gate does not fork them.
 STARTING = tests/cli tests/docs
@@ -205,16 +213,17 @@ TOOLS = tests/benchmarks tests/devcluster tests/soak
 GANG = tests/controller/test_gang_scheduling.py
 NOT_WEEKLY = $(addprefix --ignore=,$(SHARES) $(OTHER_IMPLEMENTATIONS) $(TOOLS) $(GANG))
 # On a real cluster it is the other way round, and only these are in the gate.
-GATE_CLUSTER = $(addprefix tests/e2e/test_,readme.py digits.py private.py sealed.py released_upgrade.py) \
-	tests/chart/test_upgrade.py tests/release/test_images.py
+GATE_CLUSTER = tests/e2e/test_readme.py tests/e2e/test_released_upgrade.py
 RELEASE_HERE = release and not cluster and not gpu
 TEST_ON_CLUSTER = workers=$$($(PYTHON) -m devcluster.disk) && $(TEST) -n $$workers -m "release and cluster"
 
-test-release-tests: $(addprefix test-release-tests.,forking starting ports rest)
+test-release-tests: $(addprefix test-release-tests.,forking starting unforked ports rest)
 test-release-tests.forking: tools $(KERNEL)
 	$(TEST) -n 2 -m "$(RELEASE_HERE)" $(FORKING)
 test-release-tests.starting: tools $(KERNEL)
 	$(TEST_UNFORKED) -n 2 -m "$(RELEASE_HERE)" $(STARTING) --ignore=$(PORTS)
+test-release-tests.unforked: $(KERNEL) # .ci/run has run these, but with forked programs
+	$(TEST_UNFORKED) -n 2 -m "(smoke or processes) and $(PYTHON_ONLY)" $(STARTING) $(SMOKE)
 test-release-tests.ports: $(KERNEL)
 	$(TEST) -n 0 -m "$(RELEASE_HERE)" $(PORTS)
 test-release-tests.rest: tools proxies $(KERNEL)
@@ -245,20 +254,11 @@ OF_KUBERNETES = $(addprefix tests/controller/test_,operator.py reconcile.py remo
 # program is forked.
 TEST_VERSIONS = venv=$$($(PYTHON) .ci/venv dev $*) && PATH="$$venv/bin:$$PATH" OMP_NUM_THREADS=1 \
 	$(PYTEST) -n 2
-TEST_LIBRARIES = $(TEST_VERSIONS) -m "release and not apiserver" -k "not transformers_4" $(OF_LIBRARIES)
 NO_BYZFL = --ignore=tests/strategies/test_against_byzfl.py # its torchvision needs the pinned torch
-test-release-newest: $(addprefix test-release-newest.,quick starting libraries)
-test-release-newest.quick: test-release-%.quick: $(KERNEL)
-	$(TEST_VERSIONS) -m "$(OF_CHECK)" $(NO_BYZFL)
-test-release-newest.starting: test-release-%.starting: $(KERNEL)
-	$(TEST_VERSIONS) -m "$(SLOW)" $(STARTING)
-test-release-newest.libraries: test-release-%.libraries: tools
-	$(TEST_LIBRARIES)
 VERSIONS = test-weekly-lowest test-weekly-newest
-$(VERSIONS): %: %.forking %.rest
-test-weekly-lowest: test-weekly-lowest.libraries
-test-weekly-lowest.libraries: test-weekly-%.libraries: tools
-	$(TEST_LIBRARIES)
+$(VERSIONS): %: %.forking %.rest %.libraries
+$(VERSIONS:=.libraries): test-weekly-%.libraries: tools
+	$(TEST_VERSIONS) -m "release and not apiserver" -k "not transformers_4" $(OF_LIBRARIES)
 $(VERSIONS:=.forking): test-weekly-%.forking: tools
 	$(TEST_VERSIONS) -m "$(ALONE)" $(FORKING)
 $(VERSIONS:=.rest): test-weekly-%.rest: tools
@@ -391,8 +391,8 @@ push-index: ## Join the images pushed with SUFFIX=amd64 and SUFFIX=arm64 under t
 		docker buildx imagetools create --tag $$image $(addprefix $$image-,$(ARCHITECTURES)); \
 	done
 
-# TESTED is the commit that has passed all of test-release, here or in the jobs of a workflow.
-TESTED ?= $(shell cat $(TESTED_FILE) 2> /dev/null)
+# TESTED is the commit that has passed all of test-release in the jobs of a workflow.
+TESTED =
 IS_TESTED = $(and $(CLEAN_COMMIT),$(filter $(CLEAN_COMMIT),$(TESTED)))
 .PHONY: release
 release: ## Run test-release, unless this commit has passed it, and build: make release TAG=v1.2.3

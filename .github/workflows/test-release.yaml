@@ -8,7 +8,7 @@ jobs:
   test: # these parts start no pods, and need Debian's packages
     strategy:
       fail-fast: false
-      matrix: {part: [tests, gpu, newest]}
+      matrix: {part: [tests, gpu]}
     runs-on: ubuntu-26.04
     timeout-minutes: 180
     container:

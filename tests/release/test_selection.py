@@ -27,7 +27,7 @@ KINDS = [
 
 def list_commands(*words: str) -> list[str]:
     """What make would run."""
-    command = ["make", "-n", "VENV=venv", *words]
+    command = ["make", "-n", "VENV=venv", f"TESTED_FILE={os.devnull}", *words]
     printed = subprocess.check_output(command, cwd=ROOT, env={"PATH": os.environ["PATH"]})
     return printed.decode().replace("\\\n", " ").splitlines()
 

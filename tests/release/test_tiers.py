@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.kubectl import ROOT
 
-PARTS = ["tests", "gpu", "newest", "cluster"]
+PARTS = ["tests", "gpu", "cluster"]
 
 # Later rules replace the recipes that take long, and leave those that decide what runs.
 QUICK_RULES = f"""
@@ -62,7 +62,7 @@ class Checkout:
 
 
 BUILD = ["wheel", "sbom", "chart", "wheel"]
-STEPS = 7
+STEPS = 5
 """The runs of pytest in the parts that have several."""
 
 
@@ -87,11 +87,11 @@ def test_a_failed_step_fails_the_target_after_the_others_have_run(checkout) -> N
     script = 'echo "$*" >> .git/steps; test $(wc -l < .git/steps) -ne "$FAILING_STEP"'
     (checkout.folder / "step").write_text(script)
     checkout.commit()
-    command = ("test-release", "RUN=", "PYTEST=sh step", "TEST_GPU=sh step")
+    command = ("test-release", "PART=tests", "RUN=", "PYTEST=sh step", "TEST_GPU=sh step")
     steps, tested = checkout.folder / ".git/steps", checkout.folder / ".tested"
 
     checkout.make(*command, "FAILING_STEP=0")
-    assert tested.read_text() == checkout.git("rev-parse", "HEAD")
+    assert f"{checkout.git('rev-parse', 'HEAD').strip()} tests\n" in tested.read_text()
     every = steps.read_text()
     assert every.count("\n") == STEPS
 
@@ -99,12 +99,20 @@ def test_a_failed_step_fails_the_target_after_the_others_have_run(checkout) -> N
         steps.unlink()
         checkout.make(*command, f"FAILING_STEP={number}", code=2)
         assert steps.read_text() == every
-        assert not tested.exists()
+        assert "tests" not in tested.read_text()
 
 
 def test_one_part_does_not_stand_for_all(checkout: Checkout) -> None:
     assert checkout.make("test-release", "PART=gpu") == ["gpu"]
-    assert checkout.make("release", "PART=gpu") == PARTS + BUILD
+    assert checkout.make("release", "PART=gpu") == ["tests", "cluster", *BUILD]
+
+
+def test_the_gate_resumes_with_the_parts_that_have_not_passed(checkout: Checkout) -> None:
+    assert checkout.make("test-release", "FAILING=test-release-gpu", code=2) == PARTS
+    assert checkout.make("test-release") == ["gpu"]
+    assert checkout.make("test-release") == []
+    checkout.make("test-release", "PART=cluster", "FAILING=test-release-cluster", code=2)
+    assert checkout.make("release") == ["cluster", *BUILD]
 
 
 def test_a_part_of_the_other_target_is_refused(checkout: Checkout) -> None:
