@@ -7,6 +7,7 @@ python -m benchmarks.operator --only one --print
 import argparse
 import contextlib
 import datetime
+import functools
 import json
 import shutil
 import signal
@@ -305,7 +306,9 @@ def _quiet(w: World, ended: float) -> list[Row]:
 
 SCENARIOS: dict[str, tuple[str, Callable[[Path, Path], list[Row]]]] = {
     "one": ("One training of 1,000 participants, two rounds", one),
+    "hundred": ("The same with 100 participants", functools.partial(one, participants=100)),
     "many": ("100 trainings of 10 participants, two rounds of a minute to one and a half", many),
+    "ten": ("The same with 10 trainings", functools.partial(many, trainings=10)),
     "calm": ("100 trainings of 10 participants, one round of one to three minutes", calm),
     "restart": ("A restart with 5,000 children", restart),
     "progress": ("30 trainings, of which 20 report their progress", progress),

@@ -1,5 +1,7 @@
 """A slow participant that the quorum needs gets more time, instead of the same limit for ever."""
 
+import cProfile
+import pstats
 from datetime import timedelta
 from unittest import mock
 
@@ -254,3 +256,21 @@ def test_the_late_ones_are_not_searched_again_for_each_task_without_a_node(monke
     monkeypatch.setattr(extra_time, "find_limit", find_limit)
     decide(cluster.training, [cluster.round()], cluster.observed(), cluster.now)
     assert 0 < find_limit.call_count <= 5 * len(names)
+
+
+def count_calls_of_a_decision(members):
+    """The calls of Python functions, while all members train and each has a longer limit."""
+    cluster = a_cluster(members, quorum={"deadline": "1h"}).in_round(1)
+    for task in cluster.active_tasks():
+        cluster.mark_ready(task)
+    first, rnd = cluster.settle().rounds.values()
+    limits = {task.name: 7200.0 for task in rnd.status.participants}
+    rounds = (first, rnd.replace(status=rnd.status.replace(time_limits=limits)))
+    observed = cluster.observed()
+    with cProfile.Profile() as profile:
+        decide(cluster.training, rounds, observed, cluster.now)
+    return pstats.Stats(profile).total_calls
+
+
+def test_a_decision_grows_no_faster_than_the_members():
+    assert count_calls_of_a_decision(80) < 4 * count_calls_of_a_decision(20)
