@@ -41,8 +41,10 @@ def prepare_fine_tuning(work: Path, given: argparse.Namespace) -> Document:
     if not Path(model).is_dir():
         from huggingface_hub import snapshot_download
 
+        from fedtrain.files.hub_connection import call_hub
+
         files = ["*config.json", "tokenizer.json", "vocab.json", "merges.txt", "model*.safetensors"]
-        model = snapshot_download(model, allow_patterns=files)
+        model = call_hub(lambda: snapshot_download(model, allow_patterns=files))
     shutil.copy(Path(__file__).with_name("compression_trainer.py"), work)
     command = ["python", "compression_trainer.py", "--model", str(Path(model).absolute())]
     return {

@@ -6,9 +6,10 @@ The records are MTS-Dialog's conversations between doctors and patients, each wi
 clinical note (Ben Abacha, Yim, Fan and Lin, 2023, CC BY 4.0). --data is the folder Main-Dataset of
 github.com/abachaa/MTS-Dialog.
 
-If you interrupt the command, run it again to measure the remaining systems. It needs root and
-iproute2, because the systems run in a network namespace that has only the loopback interface. Ray,
-which Flower's simulation uses, would otherwise query the metadata services of cloud providers.
+If you interrupt the command, run it again to measure the remaining systems. The peers need
+python3.14. It also needs root and iproute2, because the systems run in a network namespace that has
+only the loopback interface. Ray, which Flower's simulation uses, would otherwise query the metadata
+services of cloud providers.
 """
 
 import argparse
@@ -25,6 +26,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 import transformers
+from huggingface_hub import snapshot_download
 
 from benchmarks import page, programs
 from benchmarks.federations import environments
@@ -36,6 +38,7 @@ from benchmarks.federations.fine_tuning.plan import (
     read_records,
     write_data,
 )
+from fedtrain.files.hub_connection import call_hub
 from fedtrain.recipes.training.loading import has_fast_bf16
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
@@ -50,10 +53,8 @@ class Result:
 
 
 def download_model(folder: Path) -> None:
-    import huggingface_hub
-
     patterns = ["*.json", "*.safetensors"]
-    huggingface_hub.snapshot_download(MODEL, local_dir=folder, allow_patterns=patterns)
+    call_hub(lambda: snapshot_download(MODEL, local_dir=folder, allow_patterns=patterns))
 
 
 def leave_network() -> None:
@@ -145,8 +146,7 @@ def main() -> None:
     leave_network()
     warm_up()
     began, today = page.machine(), datetime.datetime.now(datetime.UTC).date()
-    # Flower's simulation needs Ray, which has no build for Python 3.15 yet.
-    chosen = options.system or [name for name in systems.SYSTEMS if name != "Flower"]
+    chosen = options.system or systems.SYSTEMS
     results = {name: measure(name, plan, work) for name in chosen}
     versions = page.versions(PACKAGES)
     versions += f", Flower {environments.version('flwr')}, FLARE {environments.version('nvflare')}"

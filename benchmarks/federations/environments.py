@@ -1,9 +1,11 @@
 """The virtual environment of Flower and FLARE, and a clean environment for all processes."""
 
 import hashlib
+import importlib.metadata
 import importlib.util
 import os
 import re
+import runpy
 import shutil
 import socket
 import subprocess
@@ -14,6 +16,10 @@ from benchmarks.federations.tasks import Task
 from fedoperator.runtime.local_commands import inherited_env
 
 REQUIREMENTS = Path(__file__).parent / "requirements.txt"
+VENV_TOOL = Path(__file__).parents[2] / ".ci" / "venv"
+PEERS_PYTHON = "python3.14"
+"""FLARE refuses a newer Python, and Ray, which Flower's simulation needs, has no build for one."""
+SHARED = ("torch", "transformers", "peft", "trl", "accelerate", "datasets")
 
 WORK = ("work.py", "modules.py")
 """Files that the benchmark copies beside the training scripts of fedtrain, Flower and FLARE."""
@@ -21,27 +27,23 @@ WORK = ("work.py", "modules.py")
 
 def peers() -> Path:
     """The path of `python` in a virtual environment with Flower and FLARE, which the first call
-    creates.
-
-    The virtual environment has the dependencies of Flower and FLARE, except torch, which takes
-    gigabytes. torch comes from the environment that runs this benchmark; its folder is last on
-    sys.path.
-    """
-    key = hashlib.sha256(sys.version.encode() + REQUIREMENTS.read_bytes()).hexdigest()[:16]
+    creates. It has the same versions of torch and the training libraries as this process."""
+    shared = [f"{name}=={importlib.metadata.version(name)}" for name in SHARED]
+    key = hashlib.sha256(repr((PEERS_PYTHON, shared, REQUIREMENTS.read_text())).encode())
     cache = Path(os.environ.get("FEDTRAIN_CACHE") or "~/.cache/fedtrain").expanduser()
-    folder = cache / f"rounds-peers-{key}"
-    python = folder / "bin" / "python"
+    folder = cache / f"rounds-peers-{key.hexdigest()[:16]}"
     if not (folder / "complete").exists():
+        if not shutil.which(PEERS_PYTHON):
+            raise SystemExit(
+                f"Flower and FLARE need {PEERS_PYTHON}; install it, and put it on PATH"
+            )
         shutil.rmtree(folder, ignore_errors=True)
-        print(f"creating {folder} (takes a minute)", file=sys.stderr)
-        subprocess.run([sys.executable, "-m", "venv", folder], check=True)
-        pip = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-        subprocess.run([*pip, "-r", REQUIREMENTS], check=True)
+        print(f"creating {folder} (takes a few minutes)", file=sys.stderr)
+        subprocess.run([PEERS_PYTHON, "-m", "venv", folder], check=True, timeout=300)
+        install = runpy.run_path(str(VENV_TOOL))["install"]
+        install(folder, ["--quiet", "--requirements", str(REQUIREMENTS), *shared])
         (folder / "complete").touch()
-    # Write the path to torch each time: the environment that runs this benchmark may have moved.
-    packages = next((folder / "lib").glob("python3*/site-packages"))
-    (packages / "zz-torch.pth").write_text(f"{_our_packages()}\n")
-    return python
+    return folder / "bin" / "python"
 
 
 def version(package: str) -> str:
@@ -89,10 +91,3 @@ def listens(port: int) -> bool:
     with socket.socket() as probe:
         probe.settimeout(0.5)
         return probe.connect_ex(("127.0.0.1", port)) == 0
-
-
-def _our_packages() -> Path:
-    torch = importlib.util.find_spec("torch")
-    assert torch is not None
-    assert torch.origin is not None
-    return Path(torch.origin).parents[1]
