@@ -1,1 +1,1 @@
-"""Compares a step of LoRA with TRL's: its time on a real GPU, or its work on a simulated one."""
+"""Compares a step of LoRA with peers: its time on a real GPU, or its work on a simulated one."""

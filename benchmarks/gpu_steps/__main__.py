@@ -1,4 +1,4 @@
-"""Compares a step of LoRA on Llama 8B with TRL's.
+"""Compares a step of LoRA on Llama 8B with TRL's, and with Liger's and Unsloth's if installed.
 
 On a real GPU, it prints the paths that fedtrain chose and each system's tokens a second, with as
 many layers as fit. The model is random, and takes up to 16 GB in TMPDIR.
@@ -8,7 +8,7 @@ default settings run only varlen attention, with under 3% of padding and at most
 FLOPs of TRL's best setting. With all layers, they must also take at most 0.85 of the roofline time
 of that setting.
 
-python -m benchmarks.gpu_steps                               # the first three rows, in minutes
+python -m benchmarks.gpu_steps                               # the usual rows, in minutes
 python -m benchmarks.gpu_steps default trl-best --layers 2   # a quick look
 """
 
@@ -22,7 +22,14 @@ from benchmarks.gpu_memory.rows import LLAMA_8B
 from benchmarks.gpu_steps.counts import Counts
 from benchmarks.gpu_steps.real_card import compare_speeds
 from benchmarks.gpu_steps.records import draw_lengths
-from benchmarks.gpu_steps.rows import ROWS, USUAL_ROWS, WITHOUT_LIGER, describe_row
+from benchmarks.gpu_steps.rows import (
+    PACKAGES,
+    ROWS,
+    USUAL_ROWS,
+    WITHOUT_FLASH_ATTN,
+    describe_row,
+    list_installed_rows,
+)
 from devcluster.simulated_gpu.__main__ import has_real_gpu
 
 CARD = 81_000
@@ -78,7 +85,7 @@ def list_roofline_misses(ours: Counts, best: Counts) -> list[str]:
 
 def compare_counts(names: Sequence[str], config: Mapping[str, Any]) -> int:
     """Print the rows' work on a simulated GPU, and return 1 if fedtrain misses a goal."""
-    print(f"These are counts on a simulated GPU.\n{WITHOUT_LIGER}\n")
+    print(f"These are counts on a simulated GPU.\n{WITHOUT_FLASH_ATTN}\n")
     work = "Roofline, ms | Operators | TFLOP | Traffic, GB | Element-wise, GB | Padding | Peak, GiB"
     print(f"| One step | {work} | Attention | Activations |\n{'|---' * 10}|")
     results = {}
@@ -110,10 +117,14 @@ def main() -> int:
         parser.error(f"{min(unknown)} is not one of {', '.join(ROWS)}")
     if options.layers < 1:
         parser.error("--layers must be 1 or more")
-    names, config = options.rows or USUAL_ROWS, LLAMA_8B | {"num_hidden_layers": options.layers}
-    if not options.simulated and has_real_gpu():
-        return compare_speeds(names, config)
-    return compare_counts(names, config)
+    config = LLAMA_8B | {"num_hidden_layers": options.layers}
+    is_real = not options.simulated and has_real_gpu()
+    possible = list_installed_rows() if is_real else []
+    for name in options.rows:
+        if name in PACKAGES and name not in possible:
+            parser.error(f"{name} needs a real GPU and the package {PACKAGES[name]}")
+    compare = compare_speeds if is_real else compare_counts
+    return compare(options.rows or [*USUAL_ROWS, *possible], config)
 
 
 if __name__ == "__main__":

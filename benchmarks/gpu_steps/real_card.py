@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from benchmarks.gpu_memory.measure import run_module
-from benchmarks.gpu_steps.rows import ROWS, WITHOUT_LIGER, describe_row
+from benchmarks.gpu_steps.rows import ROWS, WITHOUT_FLASH_ATTN, describe_row
 from fedoperator.runtime.gpu_discovery import VISIBLE_ENV, find_gpus
 from fedtrain.log import PREFIX
 
@@ -60,9 +60,10 @@ def time_rows(names: Sequence[str], folder: str) -> dict[str, Timing] | None:
 
 def run_on_card(*arguments: object) -> tuple[Any, str]:
     """The result and the log of a process that sees only one GPU, because TRL would use all."""
-    environment = {**os.environ, VISIBLE_ENV: find_gpus()[0]}
-    done = run_module("benchmarks.gpu_steps.timing", arguments, environment)
-    return json.loads(done.stdout), done.stderr
+    environment = {**os.environ, VISIBLE_ENV: find_gpus()[0], "USE_HUB_KERNELS": "NO"}
+    module = "timing_unsloth" if "Unsloth" in arguments else "timing"
+    done = run_module(f"benchmarks.gpu_steps.{module}", arguments, environment)
+    return json.loads(done.stdout.splitlines()[-1]), done.stderr  # Unsloth prints a banner first.
 
 
 def print_timings(timings: Mapping[str, Timing]) -> None:
@@ -72,4 +73,4 @@ def print_timings(timings: Mapping[str, Timing]) -> None:
     print("\n| | Tokens a second | Peak, GiB |\n|---|---|---|")
     for name, timing in timings.items():
         print(f"| {describe_row(name)} | {timing.speed:,.0f} | {timing.peak / 2**30:.1f} |")
-    print(f"\n{WITHOUT_LIGER}")
+    print(f"\n{WITHOUT_FLASH_ATTN}")

@@ -17,20 +17,23 @@ import transformers
 from peft.helpers import disable_input_dtype_casting
 from torch.nn.attention.varlen import varlen_attn
 
-from benchmarks.gpu_memory import rank
 from benchmarks.gpu_memory.checkpoint import write_checkpoint
 from benchmarks.gpu_memory.rows import Row
 from benchmarks.gpu_steps.counts import Counts
 from benchmarks.gpu_steps.records import BATCH_SIZE, MAX_LENGTH, STEPS, write_records
 from benchmarks.gpu_steps.rows import NO_INPUT_CASTS
 from devcluster import simulated_gpu
-from fedtrain.recipes.training.ordinary import OrdinaryLoop
 
+RANK = 8
 Meter = Callable[[], contextlib.AbstractContextManager[None]]
 """Counts or times the step that runs in its block."""
 
 
 def train_with_fedtrain(folder: Path, fields: Mapping[str, Any], steps: int, meter: Meter) -> None:
+    # Unsloth may need an older Transformers than these can import.
+    from benchmarks.gpu_memory import rank
+    from fedtrain.recipes.training.ordinary import OrdinaryLoop
+
     take_step = OrdinaryLoop._take_step
 
     def take_measured_step(*args: Any) -> Any:
@@ -38,8 +41,9 @@ def train_with_fedtrain(folder: Path, fields: Mapping[str, Any], steps: int, met
             return take_step(*args)
 
     recipe = {"steps": steps, "maxLength": MAX_LENGTH, **fields}
+    row = Row(title="", config={}, recipe=recipe, records=BATCH_SIZE, rank=RANK)
     with mock.patch.object(OrdinaryLoop, "_take_step", take_measured_step):
-        rank.run_recipe(Row(title="", config={}, recipe=recipe, records=BATCH_SIZE), folder)
+        rank.run_recipe(row, folder)
 
 
 def attend_like_flash(
@@ -54,9 +58,11 @@ def attend_like_flash(
     return attended[None], None
 
 
-def train_with_trl(folder: Path, fields: Mapping[str, Any], steps: int, meter: Meter) -> None:
+def create_trainer(
+    folder: Path, fields: Mapping[str, Any], steps: int, meter: Meter, **models: Any
+) -> Any:
+    """TRL's trainer, for the `model` and `processing_class`, and perhaps a `peft_config`."""
     import trl  # it patches Transformers, so fedtrain's rows must not import it
-    from trl.kernels import chunked_logprob
 
     step = contextlib.ExitStack()
 
@@ -67,22 +73,45 @@ def train_with_trl(folder: Path, fields: Mapping[str, Any], steps: int, meter: M
         def on_step_end(self, *_: Any, **__: Any) -> None:
             step.close()
 
+    library: Any = trl
+    options = {"per_device_train_batch_size": BATCH_SIZE, "max_length": MAX_LENGTH, **fields}
+    records = datasets.Dataset.from_json(str(folder / "train.jsonl"), cache_dir=str(folder))
+    return library.SFTTrainer(
+        args=library.SFTConfig(str(folder), max_steps=steps, save_strategy="no", **options),
+        train_dataset=records,
+        callbacks=[MeasureSteps()],
+        **models,
+    )
+
+
+def train_with_unsloth(folder: Path, fields: Mapping[str, Any], steps: int, meter: Meter) -> None:
+    from unsloth import FastLanguageModel  # type: ignore[import-not-found]
+
+    base, tokenizer = FastLanguageModel.from_pretrained(
+        str(folder / "base"), max_seq_length=MAX_LENGTH, load_in_4bit=False, dtype=torch.bfloat16
+    )
+    model = FastLanguageModel.get_peft_model(base, r=RANK, use_gradient_checkpointing=False)
+    create_trainer(folder, fields, steps, meter, model=model, processing_class=tokenizer).train()
+
+
+def train_with_trl(folder: Path, fields: Mapping[str, Any], steps: int, meter: Meter) -> None:
+    from trl.kernels import chunked_logprob
+
     transformers.AttentionInterface.register("varlen", attend_like_flash)
     attention = "varlen" if fields.get("padding_free") else "sdpa"
     base = transformers.AutoModelForCausalLM.from_pretrained(
         folder / "base", dtype=torch.bfloat16, attn_implementation=attention
     )
-    records = datasets.Dataset.from_json(str(folder / "train.jsonl"), cache_dir=str(folder))
-    options = {"per_device_train_batch_size": BATCH_SIZE, "max_length": MAX_LENGTH, **fields}
+    options = dict(fields)
     skips_casts = options.pop(NO_INPUT_CASTS, False)
-    library: Any = trl
-    trainer = library.SFTTrainer(
-        base,
-        library.SFTConfig(str(folder), max_steps=steps, save_strategy="no", **options),
-        train_dataset=records,
+    trainer = create_trainer(
+        folder,
+        options,
+        steps,
+        meter,
+        model=base,
         processing_class=transformers.AutoTokenizer.from_pretrained(folder / "base"),
-        peft_config=peft.LoraConfig(r=8, target_modules="all-linear", task_type="CAUSAL_LM"),
-        callbacks=[MeasureSteps()],
+        peft_config=peft.LoraConfig(r=RANK, target_modules="all-linear", task_type="CAUSAL_LM"),
     )
     stand_ins: dict[str, Any] = {}
     if simulated_gpu.is_active():  # it cannot run the two Triton kernels of TRL's loss
@@ -100,7 +129,7 @@ def train_with_trl(folder: Path, fields: Mapping[str, Any], steps: int, meter: M
             trainer.train()
 
 
-SYSTEMS = {"fedtrain": train_with_fedtrain, "TRL": train_with_trl}
+SYSTEMS = {"fedtrain": train_with_fedtrain, "TRL": train_with_trl, "Unsloth": train_with_unsloth}
 
 
 def main() -> None:

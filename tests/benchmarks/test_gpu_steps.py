@@ -7,6 +7,7 @@ import pytest
 import torch
 
 from benchmarks.gpu_memory.rows import describe_model
+from benchmarks.gpu_steps import __main__ as command
 from benchmarks.gpu_steps import real_card
 from benchmarks.gpu_steps.__main__ import format_row, list_misses, list_roofline_misses, measure_row
 from benchmarks.gpu_steps.counts import Counts, describe_attention
@@ -75,6 +76,23 @@ def test_a_card_gets_the_chosen_paths_and_both_speeds(capsys: pytest.CaptureFixt
     assert code == 0, printed.err
     assert "attention within records uses varlen_attn" in printed.out
     assert re.findall(r"\| (\w+), [^|]+ \| [1-9][\d,]* \|", printed.out) == ["fedtrain", "TRL"]
+
+
+@pytest.mark.parametrize("is_real", [True, False])
+def test_a_real_card_also_runs_the_peers_that_are_installed(monkeypatch, tmp_path, is_real) -> None:
+    (tmp_path / "liger_kernel.py").touch()
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(command, "has_real_gpu", lambda: is_real)
+    for name in ("compare_speeds", "compare_counts"):
+        monkeypatch.setattr(command, name, lambda names, _: names)
+    monkeypatch.setattr("sys.argv", ["gpu_steps"])
+    assert ("liger" in command.main()) == is_real
+    monkeypatch.setattr("sys.argv", ["gpu_steps", "liger"])
+    if is_real:
+        assert command.main() == ["liger"]
+    else:
+        with pytest.raises(SystemExit):
+            command.main()
 
 
 @pytest.mark.parametrize(("fitting", "code"), [(3, 0), (0, 1)])
