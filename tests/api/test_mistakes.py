@@ -163,10 +163,10 @@ def test_the_operator_refuses_only_a_training_that_has_not_started(status, reaso
 
 def test_a_training_never_changes_the_version_that_started_it(monkeypatch):
     cluster = a_cluster()
-    assert not cluster.training.status.is_from_earlier_release
+    assert not cluster.training.status.is_from_before_0_11
     cluster.settle()
     monkeypatch.setattr(training_status, "VERSION", "99.0.0")
     status = cluster.succeed_all().settle().training.status
-    assert (status.started_with, status.is_from_earlier_release) == (VERSION, False)
+    assert (status.started_with, status.is_from_before_0_11) == (VERSION, False)
     cluster.training = cluster.training.replace(status=status.replace(started_with=None))
-    assert cluster.succeed_all().settle().training.status.is_from_earlier_release
+    assert cluster.succeed_all().settle().training.status.is_from_before_0_11

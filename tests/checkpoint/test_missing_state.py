@@ -211,16 +211,23 @@ def test_a_state_on_an_emptied_claim_is_missed(federation):
         federation.train(2, seen=2)
 
 
-def test_a_training_of_an_earlier_release_goes_on_and_logs_its_loss(federation, start_pod, capsys):
+def test_an_initial_model_of_an_older_trainer_excuses_no_loss(federation, start_pod):
     schema = federation.exchange.root / "global/0/1/schema.json"
     text, count = re.subn(rf'("{READING_KEY}": ?)\d+', r"\g<1>7", schema.read_text())
     assert count == 1
     schema.write_text(text)
-    for number in (1, 2):
-        start_pod(is_resident=False)
-        assert federation.train(number, seen=number) == {}
-        federation.accept(number, {"north": (number, 1)})
-    assert "no state of round 1" in capsys.readouterr().err
+    start_pod(is_resident=False)
+    with pytest.raises(DataError, match=CLAIM) as failed:
+        federation.train(1, seen=1)
+    assert failed.value.reason == "NoScratch"
+
+    start_pod(is_resident=True)
+    federation.train(1, attempt=2, seen=1)
+    federation.accept(1, {"north": (1, 2)})
+    start_pod(is_resident=True)
+    with pytest.raises(DataError, match=f"{CHOICE}=1:none") as failed:
+        federation.train(2, seen=2)
+    assert failed.value.reason == "StateMissing"
 
 
 def test_a_participant_without_state_needs_no_writable_scratch(federation, capsys):

@@ -363,14 +363,18 @@ async def test_a_private_training_does_not_start_until_it_may_wait_for_its_sites
     assert (await harness.status())["phase"] == "Pending"
 
 
-async def test_a_private_training_of_an_earlier_release_goes_on_without_its_sites(harness, caplog):
+async def test_a_private_training_of_an_earlier_release_waits_for_that_right_too(harness):
     await harness.apply(with_sites("north", "south", **PRIVATE))
     await harness.settle()
     path = harness.path("federatedtrainings", "digits", "status")
     await harness.api.request("PATCH", path, {"status": {"startedWith": None}})
-    harness.request_hook = refuse_sites
-    for _ in range(2):
-        await harness.succeed_all()
-        await harness.settle()
-    assert (await harness.status())["round"] == 1
-    assert caplog.text.count("list federatedsites") == 1
+    allow, harness.request_hook = harness.request_hook, refuse_sites
+    await harness.succeed_all()
+    with pytest.raises(errors.RequestRejected):
+        await harness.reconcile()
+    status = await harness.status()
+    assert (status["phase"], status["reason"], status["round"]) == ("Blocked", "Refused", 0)
+    assert "list federatedsites" in status["message"]
+    harness.request_hook = allow
+    await harness.settle()
+    assert (await harness.status())["reason"] != "Refused"

@@ -55,10 +55,11 @@ def test_the_numbers_of_a_class_label_are_refused_but_a_template_gives_its_names
 
 
 @pytest.mark.thorough
-def test_a_training_that_an_earlier_release_began_goes_on(tmp_path, monkeypatch, request, capfd):
+def test_the_version_of_the_initial_model_changes_nothing(tmp_path, monkeypatch, request):
     site = Site(tmp_path, monkeypatch)
     request.addfinalizer(site.exchange.stop)
-    (site.data / "train.jsonl").write_text(FILES["a.jsonl"])
+    for name in ("train.jsonl", "test.jsonl"):
+        (site.data / name).write_text(FILES["a.jsonl"])
     site.begin()
     with pytest.raises(DataError, match="never sees column label"):
         site.run(site.task())
@@ -66,7 +67,8 @@ def test_a_training_that_an_earlier_release_began_goes_on(tmp_path, monkeypatch,
     schema = json.loads(file.read_text())
     schema["history_v1"]["reading"] = 7
     file.write_text(json.dumps(schema))
-    capfd.readouterr()
-    site.run(task := site.task(1, 2))
+    with pytest.raises(DataError, match="never sees column label"):
+        site.run(site.task(1, 2))
+    site.words.append("--column=text=text")
+    site.run(task := site.task(1, 3))
     assert site.exchange.receipt(task).steps == 1
-    assert "".join(capfd.readouterr()).count("never sees column label") == 1

@@ -158,17 +158,6 @@ def test_with_a_budget_an_undecodable_record_is_skipped_and_its_owner_told(read)
     assert "a.csv, line 3" in read.notes[0]
 
 
-@both_modes
-def test_an_earlier_training_reads_invalid_bytes_as_windows_1252(read, private):
-    given = {"private": private, "assumes_windows_1252": True}
-    content = b"text\n" + "Größe €\n".encode("cp1252") + "Größe\n".encode() + b"\x81\ncaf\xe9"
-    assert read("a.csv", content, **given) == ["Größe €", "Größe", None, "café"]
-    assert "a.csv, line 2" in read.notes[0]
-    assert read("a.conll", b"caf\xe9 O\n", **given) == ["café"]
-    assert read("a.txt", "café".encode("utf-16-be"), **given) == ["café"]
-    assert read("a.csv", b"text\n\xe8\n\x81", encoding="windows-1250", **given) == ["č", None]
-
-
 @pytest.mark.promise
 def test_with_a_budget_the_records_do_not_change_the_message_about_a_header(read):
     messages = set()

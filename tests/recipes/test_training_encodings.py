@@ -13,7 +13,8 @@ import yaml
 
 from benchmarks.harness.coordinator import PATHS, until
 from fedoperator.runtime import processes
-from fedtrain.contract import SCHEMA_FILE, STATED_ENCODING_READING, TRIAL_DATA_FILE, TRIAL_ENV
+from fedtrain.checkpoint import round_state
+from fedtrain.contract import DATA_LOG, READING, SCHEMA_FILE, TRIAL_DATA_FILE, TRIAL_ENV
 from fedtrain.errors import DataError
 from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.data.decoding import choose_codec
@@ -44,22 +45,20 @@ def set_reading(site, reading):
     file.write_text(json.dumps(schema))
 
 
-def test_only_an_earlier_training_reads_it_and_shares_no_tokens_with_a_later_one(site, capfd):
-    set_reading(site, STATED_ENCODING_READING - 1)
-    site.run(site.task(steps=1))
-    site.run(evaluation := site.exchange.evaluate())
-    assert site.exchange.receipt(evaluation).samples == 3
-    assert "as Windows-1252" in "".join(capfd.readouterr())
-
-    set_reading(site, STATED_ENCODING_READING)
-    with pytest.raises(DataError, match=r"a\.csv, line 3: .*recipe\.data\.encoding"):
-        site.run(site.task(attempt=2, steps=1))
+def test_it_is_refused_whichever_version_has_made_the_initial_model(site):
+    for attempt, reading in enumerate((7, READING), 1):
+        set_reading(site, reading)
+        with pytest.raises(DataError, match=r"a\.csv, line 3: .*save the file as UTF-8"):
+            site.run(site.task(attempt=attempt, steps=1))
 
 
 @pytest.mark.promise
-def test_with_a_budget_only_the_trial_refuses_it(site, capfd):
-    site.run(replace(site.exchange.evaluate(), budget=BUDGET))
+def test_with_a_budget_its_owner_is_told_and_only_the_trial_refuses_it(site, capfd):
+    set_reading(site, 7)
+    site.run(evaluation := replace(site.exchange.evaluate(), budget=BUDGET))
     assert "UTF-8" not in "".join(capfd.readouterr()).upper()
+    told = (round_state.participant_folder(evaluation) / DATA_LOG).read_text()
+    assert "warning: b.csv, line 3: the text is not valid utf-8; save the file as UTF-8" in told
 
     site.patch.setenv(TRIAL_ENV, "1")
     trial = replace(site.task(steps=1), budget=BUDGET, unit="Samples")
@@ -73,26 +72,32 @@ def test_with_a_budget_only_the_trial_refuses_it(site, capfd):
 
 @pytest.mark.release
 @pytest.mark.processes
-def test_a_training_that_a_release_began_on_it_finishes(tmp_path):
+@pytest.mark.parametrize("has_budget", [False, True])
+def test_a_training_that_0_10_began_on_it_stops_until_it_is_utf_8(tmp_path, capfd, has_budget):
     released = unpack_release(RELEASES[11], tmp_path / "released")
     a_model().save_pretrained(tmp_path / "base")
     a_tokenizer().save_pretrained(tmp_path / "base")
     (tmp_path / "north").mkdir()
+    table = TABLE + "".join(f"w{n % 20} w{n // 20};w8\r\n" for n in range(200)).encode()
     for name in ("train.csv", "test.csv"):
-        (tmp_path / "north" / name).write_bytes(TABLE)
-    data = {"files": ["train.csv"], "testFiles": ["test.csv"]}
+        (tmp_path / "north" / name).write_bytes(table)
+    data = {"files": ["train.csv"], "testFiles": ["test.csv"], "oneRecordPerPatient": True}
     spec = {
+        "rounds": 12,
         "pods": "Resident",
         "model": {"base": {"claimName": "base"}},
         "recipe": {"name": "SFT", "data": data, "steps": 1},
         "evaluation": {"by": "Participants"},
         "participants": [{"name": "north", "data": {"claimName": "north"}}],
     }
+    if has_budget:
+        spec["privacy"] = {"budget": {"epsilon": 8, "delta": 1e-5}, "noise": "Local"}
+        spec["participants"][0]["scratch"] = {"claimName": "scratch"}
+    training = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
+    training |= {"metadata": {"name": "tiny"}, "spec": spec}
+    (tmp_path / "tiny.yaml").write_text(yaml.safe_dump(training))
 
-    def run(paths, rounds):
-        training = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
-        training |= {"metadata": {"name": "tiny"}, "spec": spec | {"rounds": rounds}}
-        (tmp_path / "tiny.yaml").write_text(yaml.safe_dump(training))
+    def run(paths):
         command = [sys.executable, "-m", "fedoperator.cli", "run", "tiny.yaml", "--out=out"]
         command += ["--claim=base=base", "--claim=north=north"]
         environment = os.environ | {"PYTHONPATH": paths}
@@ -102,13 +107,28 @@ def test_a_training_that_a_release_began_on_it_finishes(tmp_path):
         file = tmp_path / "out/status.yaml"
         return yaml.safe_load(file.read_text()) if file.exists() else {}
 
-    process = run(released, rounds=1000)
+    def read_ledgers():
+        files = tmp_path.glob("out/**/privacy/**/*.json*")
+        return {file: file.read_bytes() for file in files if file.name != "unbounded.json"}
+
+    process = run(released)
     try:
         until(lambda: process.poll() is not None or read_status().get("round", 0) >= 2, 600)
         assert process.poll() is None
         process.send_signal(signal.SIGINT)
         process.wait(120)
-        process = run(PATHS, rounds=read_status()["round"] + 2)
+        charged = read_ledgers()
+        assert bool(charged) == has_budget
+        capfd.readouterr()
+
+        process = run(PATHS)
+        assert process.wait(600) == (1 if has_budget else 3)
+        assert "line 3: the text is not valid utf-8; save the file as" in capfd.readouterr().err
+        assert read_ledgers() == charged
+
+        for name in ("train.csv", "test.csv"):
+            (tmp_path / "north" / name).write_bytes(table.decode("cp1252").encode())
+        process = run(PATHS)
         assert process.wait(600) == 0
     finally:
         process.kill()
@@ -118,10 +138,9 @@ def test_a_training_that_a_release_began_on_it_finishes(tmp_path):
 
 
 @pytest.mark.parametrize("text", ["患者头痛", "38 °C"])
-@pytest.mark.parametrize("began_earlier", [False, True])
-def test_utf_8_is_refused_under_another_encoding(tmp_path, text, began_earlier):
+def test_utf_8_is_refused_under_another_encoding(tmp_path, text):
     (path := tmp_path / "a.txt").write_text(text)
-    options = DataOptions(files=(), encoding="gb18030", assumes_windows_1252=began_earlier)
+    options = DataOptions(files=(), encoding="gb18030")
     with pytest.raises(DataError, match="is UTF-8"):
         choose_codec(path, Location(path.name), options, [])
 

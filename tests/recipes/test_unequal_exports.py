@@ -5,8 +5,6 @@ import json
 import pytest
 
 from fedtrain.contract import SCHEMA_FILE
-from fedtrain.contract.history import LABEL_SEPARATORS_READING
-from fedtrain.errors import DataError
 from tests.support.recipes.classifier import ClassifierSite
 
 pytestmark = pytest.mark.thorough
@@ -35,13 +33,11 @@ def test_a_participant_is_evaluated_on_its_test_file_or_else_on_held_out_records
     assert "so recipe.data.holdOut chooses" in "".join(capfd.readouterr())
 
 
-def test_a_training_that_began_earlier_reads_its_labels_as_it_did(site):
+def test_labels_match_also_if_an_older_trainer_has_made_the_initial_model(site):
     site.write("test", [("w20", ["card_arrival"]), *[("w21", ["Card Arrival"])] * 3])
     site.begin(labels=["card_arrival", "other"])
-    assert count_tested(site) == 4
     file = site.exchange.root / site.exchange.model.path / SCHEMA_FILE
     schema = json.loads(file.read_text())
-    schema["history_v1"]["reading"] = LABEL_SEPARATORS_READING - 1
+    schema["history_v1"]["reading"] = 7
     file.write_text(json.dumps(schema))
-    with pytest.raises(DataError, match="label"):
-        count_tested(site, round=1)
+    assert count_tested(site) == 4

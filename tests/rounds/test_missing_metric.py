@@ -102,8 +102,10 @@ def test_it_only_warns_if_no_further_round_depends_on_the_metric(rounds, spec):
     assert "MetricMissing" in [event.reason for event in cluster.events if event.warning]
 
 
-def test_a_training_of_an_earlier_release_goes_on():
+def test_a_training_of_an_earlier_release_waits_for_the_correction_too():
     cluster = play(**stopping("f1")).settle()
     status = cluster.training.status.replace(started_with=None)
     cluster.training = cluster.training.replace(status=status)
-    assert run(cluster) == ("Succeeded", 6)
+    assert run(cluster) == ("Blocked", 1)
+    assert cluster.training.status.reason == "MetricMissing"
+    assert run(cluster.edit_spec(**stopping("accuracy"))) == ("Succeeded", 6)

@@ -149,19 +149,41 @@ def a_spec():
     }
 
 
-def test_run_checks_each_participants_folder(tmp_path, capsys):
+def run_training(folder, **more):
     about = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
-    (file := tmp_path / "f.yaml").write_text(
-        yaml.safe_dump(about | {"metadata": {"name": "t"}, "spec": a_spec()})
+    (file := folder / "f.yaml").write_text(
+        yaml.safe_dump(about | {"metadata": {"name": "t"}, "spec": a_spec() | more})
     )
+    claims = [f"--claim={name}={folder}" for name in ("all", "base")]
+    return main(["run", str(file), f"--out={folder / 'out'}", *claims])
+
+
+def test_run_checks_each_participants_folder(tmp_path, capsys):
     write(tmp_path / "north", blank=3)
     write(tmp_path / "south", blank=70)
-    claims = [f"--claim={name}={tmp_path}" for name in ("all", "base")]
-    assert main(["run", str(file), f"--out={tmp_path / 'out'}", *claims]) == 1
+    assert run_training(tmp_path) == 1
     said = capsys.readouterr().err
     assert "the data of south is unusable" in said
     assert "north" not in said
     assert not (tmp_path / "out/status.yaml").exists()
+
+
+def test_run_resumes_after_an_erasure_but_not_on_a_file_that_it_cannot_decode(tmp_path, capsys):
+    write(tmp_path / "north")
+    write(tmp_path / "south")
+    assert run_training(tmp_path, suspend=True) == 3
+    write(tmp_path / "north", blank=70)
+    assert run_training(tmp_path, suspend=True) == 3
+
+    status = (tmp_path / "out/status.yaml").read_text()
+    with (tmp_path / "south/train.csv").open("ab") as file:
+        file.write("\nčíslo karty,cards,101".encode("cp1250"))
+    capsys.readouterr()
+    assert run_training(tmp_path) == 1
+    said = capsys.readouterr().err
+    assert "south is unusable: train.csv, line 102: the text is not valid utf-8; save" in said
+    assert "north" not in said
+    assert (tmp_path / "out/status.yaml").read_text() == status
 
 
 @pytest.mark.apiserver

@@ -33,11 +33,19 @@ class Verdict:
 
 
 def build_request(
-    command: RecipeCommand, folder: Path | str, reader: Reader, *, private: bool = True
+    command: RecipeCommand,
+    folder: Path | str,
+    reader: Reader,
+    *,
+    private: bool = True,
+    only_encodings: bool = False,
 ) -> str:
     """The arguments of one check, as JSON."""
     recipe = {"recipe": command.name, "arguments": command.arguments}
-    return json.dumps(recipe | {"folder": str(folder), "private": private, "command": reader})
+    request = recipe | {"folder": str(folder), "private": private, "command": reader}
+    if only_encodings:  # Other requests may go to an agent's image, which refuses unknown keys.
+        request["only_encodings"] = True
+    return json.dumps(request)
 
 
 def format_input(requests: Iterable[str]) -> bytes:
@@ -66,12 +74,17 @@ def run(*requests: str, seconds: float | None = None) -> list[Verdict]:
 
 
 def check_folders(
-    spec: TrainingSpec, claims: Mapping[str, Path], scripts: Path | None = None
+    spec: TrainingSpec,
+    claims: Mapping[str, Path],
+    scripts: Path | None = None,
+    *,
+    only_encodings: bool = False,
 ) -> None:
     """Raise UsageError if a training would spend its budget on unusable records in these folders.
 
     Args:
         scripts: On this machine, where the path in a participant's variable DATA starts.
+        only_encodings: Whether to refuse only the files that cannot be decoded.
     """
     requests = {}
     for party in spec.participants if spec.budget and not spec.only_evaluates else ():
@@ -81,9 +94,13 @@ def check_folders(
         named = next((one.value for one in trainer.env or () if one.name == DATA_ENV), None)
         if party.data is not None and party.data.claim_name in claims:
             folder = claims[party.data.claim_name] / party.data.folder
-            requests[party.name] = build_request(command, folder, "manifest")
         elif scripts is not None and named:
-            requests[party.name] = build_request(command, scripts / named, "manifest")
+            folder = scripts / named
+        else:
+            continue
+        requests[party.name] = build_request(
+            command, folder, "manifest", only_encodings=only_encodings
+        )
     problems = []
     for name, verdict in zip(requests, run(*requests.values()) if requests else (), strict=True):
         if verdict.unchecked:

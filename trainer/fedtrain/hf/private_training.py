@@ -141,19 +141,18 @@ def _build_loader(trainer: Trainer, data: Any) -> DataLoader[Any]:
         collate_fn=collator,
         num_workers=args.dataloader_num_workers,
         prefetch_factor=args.dataloader_prefetch_factor,
-        multiprocessing_context=getattr(args, "dataloader_multiprocessing_context", None),
+        multiprocessing_context=args.dataloader_multiprocessing_context,
         pin_memory=args.dataloader_pin_memory and args.device.type == "cuda",
     )
 
 
 def _enable_checkpointing(model: Any, args: Any) -> None:
-    """Do what `train()` does for gradient checkpointing, which Transformers 5.23 has renamed."""
-    is_renamed = hasattr(args, "activation_checkpointing")
-    name = "activation_checkpointing" if is_renamed else "gradient_checkpointing"
-    if getattr(args, name):
-        options = dict(getattr(args, f"{name}_kwargs") or {})
+    """Do what `train()` does for activation checkpointing."""
+    if args.activation_checkpointing:
+        options = dict(args.activation_checkpointing_kwargs or {})
         own = {key: options.pop(key) for key in ("every_n_layers", "offload") if key in options}
-        enable = getattr(model, f"{name}_enable", None)
+        # A model of another library may have only the deprecated name, which `train()` accepts.
+        enable = getattr(model, "activation_checkpointing_enable", None)
         (enable or model.gradient_checkpointing_enable)(options or None, **own)
 
 

@@ -20,7 +20,11 @@ from fedtrain.contract import find_facts
 from fedtrain.errors import DataError
 from fedtrain.recipes import catalog
 from fedtrain.recipes.data import DataOptions, Encoded, Encoder, Row, prepare_splits, remedies
+from fedtrain.recipes.data.decoding import choose_codec
+from fedtrain.recipes.data.files import list_readable
+from fedtrain.recipes.data.formats import get_format
 from fedtrain.recipes.data.reader import Reader
+from fedtrain.recipes.data.record_types import Location
 
 
 class _NoTokens(Encoder[Reader[Any, Any], Any]):
@@ -47,7 +51,13 @@ class _NoTokens(Encoder[Reader[Any, Any], Any]):
 
 
 def check(
-    *, recipe: str, arguments: Sequence[str], folder: str, private: bool, command: remedies.Command
+    *,
+    recipe: str,
+    arguments: Sequence[str],
+    folder: str,
+    private: bool,
+    command: remedies.Command,
+    only_encodings: bool = False,
 ) -> dict[str, str]:
     """Read all files of a recipe. Returns the `mistake` in them, or why they stay `unchecked`."""
     settings = catalog.find_reader(recipe).settings_class.parse(arguments, {})
@@ -63,6 +73,9 @@ def check(
     encoder, lines = _NoTokens(catalog.choose_reader(settings)(options, settings)), list[str]()
     try:
         with remedies.for_command(command), tempfile.TemporaryDirectory() as cache:
+            if only_encodings:
+                _check_encodings(Path(folder), options)
+                return {}
             prepare_splits(Path(folder), options, encoder, Path(cache), log=lines.append, workers=1)
     except DataError as error:
         if error.reason == "DataUnreadable" and _is_closed(Path(folder), options):
@@ -70,6 +83,14 @@ def check(
         unknown = (line for line in lines if find_facts(line).unknown_labels)
         return {"mistake": ". ".join([str(error), *unknown]).removesuffix(".")}
     return {}
+
+
+def _check_encodings(folder: Path, options: DataOptions) -> None:
+    """Raises DataError if a text file is not in the encoding in which a task would read it."""
+    for pattern in (*options.files, *options.test_files):
+        for name in sorted(list_readable(folder, [pattern])):
+            if get_format(folder / name).is_text:
+                choose_codec(folder / name, Location(name), options, notes=[])
 
 
 def _is_closed(folder: Path, options: DataOptions) -> bool:

@@ -41,8 +41,6 @@ def describe(field: str, metric: str, rnd: FederatedRound) -> str:
 def find_problem(context: Context, rounds: Rounds) -> Problem | None:
     """Why no further round may begin, if a metric that matters has never been reported."""
     spec, status = context.spec, context.training.status
-    if status.is_from_earlier_release:
-        return None
     ranked = {one.metric for one in (status.best, *status.kept) if one is not None}
     for rnd in rounds.values():
         if not _is_conclusive(context, rnd):

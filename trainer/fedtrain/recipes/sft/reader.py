@@ -78,7 +78,7 @@ class ExampleReader(Reader[SFTSettings, Example]):
             return
         for name in map(normalize_name, names):
             if name in ("label", "labels") and name not in map(normalize_name, options.context):
-                other = "for plain text, set it to {text: text}"
+                other = "for plain text, set it or the participant's own columns to {text: text}"
                 raise DataError("ColumnMissing", f"{location}: {_describe_unseen(name)}; {other}")
 
     def find_truth(self, values: Values, columns: Columns) -> object:

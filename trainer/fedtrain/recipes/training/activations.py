@@ -38,14 +38,11 @@ def can_checkpoint(model: Any) -> bool:
 
 
 def disable_checkpointing(model: Any) -> None:
-    disable = getattr(model, "activation_checkpointing_disable", None)
-    (disable or model.gradient_checkpointing_disable)()
+    model.activation_checkpointing_disable()
 
 
 def enable_checkpointing(model: Any) -> None:
-    # Older versions of Transformers have only the second name, which newer ones deprecate.
-    enable = getattr(model, "activation_checkpointing_enable", None)
-    (enable or model.gradient_checkpointing_enable)({"use_reentrant": False})
+    model.activation_checkpointing_enable({"use_reentrant": False})
     # Only the reentrant kind needs gradients for frozen embeddings. They would take time, and break
     # the models that scale their embeddings in place.
     model.disable_input_require_grads()

@@ -28,7 +28,7 @@ from fedoperator.verdicts.main_metric import Criterion
 from fedoperator.verdicts.measured import count_records
 from fedtrain import contract
 from fedtrain.cards import model_card
-from fedtrain.contract import ParticipantTask, RecordCounts, Role, describe_budget
+from fedtrain.contract import DATA_LOG, ParticipantTask, RecordCounts, Role, describe_budget
 
 _KEPT_EVALUATIONS = 10_001
 """All models of the longest training, because any of them can turn out to be the best."""
@@ -344,6 +344,8 @@ def describe_counts(role: str, counts: RecordCounts) -> str:
         f"used {counts.used} records of {counts.people} people to {role}, and skipped "
         f"{counts.skipped} unusable ones"
     )
+    if counts.skipped:
+        text += f" ({DATA_LOG} in its scratch says why)"
     if counts.failed:
         text += f"; {counts.failed} passes over a record failed and counted as zero"
     return text
