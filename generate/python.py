@@ -79,7 +79,7 @@ def exported_names(module: str) -> list[str]:
 
 
 def find_definition(module: str, name: str) -> Definition:
-    """Follow imports to the definition of `module.name`, including those under TYPE_CHECKING."""
+    """Follow imports to the definition of `module.name`, including lazy ones."""
     tree = _parse(module)
     for definition in tree.body:
         if isinstance(definition, Definition) and definition.name == name:

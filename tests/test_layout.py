@@ -1,6 +1,7 @@
 """Shared helpers live in `tests.support`, nothing outside `tests` depends on the tests, and the
 source has no import cycle."""
 
+import ast
 import graphlib
 import re
 
@@ -62,3 +63,35 @@ def test_no_module_imports_itself_through_others() -> None:
     graph = grimp.build_graph("fedoperator", "fedtrain", cache_dir=None)
     imports = {name: graph.find_modules_directly_imported_by(name) for name in graph.modules}
     graphlib.TopologicalSorter(imports).prepare()  # raises CycleError, which lists the modules
+
+
+def list_early_uses(source: str) -> list[str]:
+    """The lazily imported names that a module uses outside of its functions."""
+    tree = ast.parse(source)
+    imports = [node for node in tree.body if getattr(node, "is_lazy", False)]
+    lazy = {alias.asname or alias.name.partition(".")[0] for one in imports for alias in one.names}
+    used, waiting = [], list(tree.body)
+    while waiting:
+        node = waiting.pop()
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            waiting += [*node.decorator_list, *node.args.defaults]
+            waiting += filter(None, node.args.kw_defaults)
+        elif isinstance(node, ast.Name) and node.id in lazy:
+            used.append(node.id)
+        elif isinstance(node, ast.AnnAssign) and isinstance(node.annotation, ast.Constant):
+            waiting.append(ast.parse(str(node.annotation.value)))  # quotes do not help
+        elif isinstance(node, ast.TypeAlias):
+            continue  # its value is lazy too
+        elif not isinstance(node, ast.If) or ast.unparse(node.test) != "__name__ == '__main__'":
+            waiting += ast.iter_child_nodes(node)
+    return used
+
+
+def test_no_lazy_import_is_resolved_when_its_module_loads() -> None:
+    """That would slow down every importer, and fail without an optional package."""
+    field = "lazy from torch import Tensor\n@dataclass\nclass Row:\n    ids: Tensor"
+    assert list_early_uses(field) == ["Tensor"], "a dataclass evaluates its annotations"
+    files = [*(ROOT / "operator").rglob("*.py"), *(ROOT / "trainer").rglob("*.py")]
+    sources = {file: text for file in files if "\nlazy " in (text := file.read_text())}
+    assert sources
+    assert [(file, name) for file in sources for name in list_early_uses(sources[file])] == []

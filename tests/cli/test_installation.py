@@ -136,7 +136,8 @@ def test_each_extra_installs_the_modules_for_which_it_is_named():
 
 
 def test_the_guard_knows_every_optional_module_that_fedtrain_imports():
-    statement = re.compile(r"^ *(?:import (\w+)[\w.]*(?: as \w+)?$|from (\w+)[\w.]* import )", re.M)
+    forms = r"import (\w+)[\w.]*(?: as \w+)?$|from (\w+)[\w.]* import "
+    statement = re.compile(rf"^ *(?:lazy )?(?:{forms})", re.M)
     imported = set()
     for file in [*(ROOT / "operator").rglob("*.py"), *(ROOT / "trainer").rglob("*.py")]:
         imported.update("".join(names) for names in statement.findall(file.read_text()))

@@ -14,6 +14,7 @@ import pytest
 
 from fedtrain.errors import DataError, TryAgain
 from fedtrain.recipes.data import DataOptions, cache, file_digests, pieces, prepare_splits
+from fedtrain.recipes.data.compression import open_bytes
 from fedtrain.recipes.data.tokenizing import TokenizePass
 from tests.support.recipes.parts import an_sft_encoder
 from tests.support.recipes.records import decode, get_tokenizer, load
@@ -240,6 +241,18 @@ def test_a_file_that_is_cut_short_or_not_compressed_is_refused(tmp_path, suffix,
     content = compress(text, suffix)[:-40] if is_cut else text
     with pytest.raises(DataError, match=f"a.jsonl.{suffix}.*cut short, damaged, or not compressed"):
         load(tmp_path, f"a.jsonl.{suffix}", content)
+
+
+@pytest.mark.parametrize("suffix", ["gz", "zst"])
+def test_a_reader_may_seek_in_a_compressed_file_up_to_its_damage(tmp_path, suffix):
+    text = write_lines(500)
+    (path := tmp_path / f"a.jsonl.{suffix}").write_bytes(compress(text, suffix)[:-40])
+    with open_bytes(path) as file:
+        for place in (20, 5):
+            assert file.raw.seek(place) == place
+            assert file.raw.read(5) == text.encode()[place : place + 5]
+        with pytest.raises(DataError, match="cut short"):
+            file.raw.seek(len(text))
 
 
 def test_a_piece_that_another_node_has_finished_is_kept(tmp_path, written, monkeypatch):

@@ -4,13 +4,14 @@ Only the manifest and the metadata decide whether the names or the numbers are r
 affects another.
 """
 
-import importlib
 import itertools
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+
+lazy from pyarrow import parquet, types
 
 from fedtrain.contract import normalize_label
 from fedtrain.errors import DataError
@@ -70,7 +71,7 @@ class ClassLabels:
     def _list_names(self) -> Iterator[tuple[str, Keys, list[str]]]:
         if get_format(self._path).layout is not Layout.PARQUET:
             return
-        with importlib.import_module("pyarrow.parquet").ParquetFile(self._path) as file:
+        with parquet.ParquetFile(self._path) as file:
             schema = file.schema_arrow
         features = _parse_features(schema.metadata or {})
         found = list_columns(schema, self._columns)
@@ -152,7 +153,6 @@ def _find_feature(feature: object, keys: Sequence[str]) -> object:
 
 def _find_names(feature: object, stored: Any, keys: Keys) -> Iterator[tuple[Keys, list[str]]]:
     """The class labels within a feature, whose values have the Arrow type `stored`."""
-    types = importlib.import_module("pyarrow.types")
     while hasattr(stored, "value_type"):
         stored = stored.value_type
     match feature:

@@ -1,9 +1,10 @@
 """Lists the columns of a Parquet file, in which a name such as `data.text` is a struct's field."""
 
-import importlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
+
+lazy from pyarrow import types
 
 from fedtrain.recipes.data.columns import Columns, normalize_name
 
@@ -36,7 +37,6 @@ def list_columns(schema: Any, columns: Columns) -> list[ParquetColumn]:
 def _unnest(
     fields: Any, outer: tuple[str, ...], paths: Sequence[str], columns: Columns
 ) -> Iterator[ParquetColumn]:
-    types = importlib.import_module("pyarrow.types")
     for field in fields:
         column = ParquetColumn((*outer, field.name), field.type)
         name = normalize_name(column.name)
