@@ -4,6 +4,8 @@ source has no import cycle."""
 import ast
 import graphlib
 import re
+import subprocess
+import sys
 
 import grimp
 import pytest
@@ -95,3 +97,11 @@ def test_no_lazy_import_is_resolved_when_its_module_loads() -> None:
     sources = {file: text for file in files if "\nlazy " in (text := file.read_text())}
     assert sources
     assert [(file, name) for file in sources for name in list_early_uses(sources[file])] == []
+
+
+@pytest.mark.processes
+@pytest.mark.real_python
+def test_datasets_can_pickle_a_function_that_mentions_the_sdk() -> None:
+    """`Dataset.map` uses dill, which copies a package that was installed with `pip install -e`."""
+    code = "import dill, fedtrain; dill.dumps(lambda: fedtrain.data_dir(), recurse=True)"
+    subprocess.run([sys.executable, "-c", code], cwd=ROOT / "trainer", check=True, timeout=120)
