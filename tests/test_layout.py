@@ -103,5 +103,5 @@ def test_no_lazy_import_is_resolved_when_its_module_loads() -> None:
 @pytest.mark.real_python
 def test_datasets_can_pickle_a_function_that_mentions_the_sdk() -> None:
     """`Dataset.map` uses dill, which copies a package that was installed with `pip install -e`."""
-    code = "import dill, fedtrain; dill.dumps(lambda: fedtrain.data_dir(), recurse=True)"
+    code = "import datasets, fedtrain; datasets.fingerprint.Hasher.hash(lambda: fedtrain.data_dir)"
     subprocess.run([sys.executable, "-c", code], cwd=ROOT / "trainer", check=True, timeout=120)
