@@ -159,16 +159,16 @@ proxies: # nginx and Traefik, for the release tests of sites
 # without torch.
 FORKING = tests/aggregation tests/files tests/hub
 SLOW = (thorough or processes) and not smoke and $(PYTHON_ONLY)
+# Of the tests that `make check` leaves out, .ci/run has these, and the gate has all others.
+KEPT = (promise or stored or smoke) and not release
 .PHONY: test-slow
-test-slow: $(KERNEL) ## A part of .ci/run: the other tests that need only Python
-	$(TEST) -n 2 -m "$(SLOW)" $(FORKING)
-	$(TEST) -n 3 -m "$(SLOW)" $(addprefix --ignore=,$(FORKING))
+test-slow: $(KERNEL) ## A part of .ci/run: slow tests of promises and stored formats
+	$(TEST) -n 2 -m "$(KEPT) and $(SLOW)"
 
 .PHONY: test-cluster
-test-cluster: tools $(KERNEL) ## A part of .ci/run: the tests that need Debian, root and Go
-	$(TEST) -n 2 -m "cluster and not release"
-	$(TEST_GPU) -n 0 -m "gpu and not release"
-	$(TEST) -n 2 -m "(system or apiserver) and not cluster and not release and not gpu"
+test-cluster: tools $(KERNEL) ## A part of .ci/run: those that need Debian, root and Go
+	$(TEST) -n 2 -m "$(KEPT) and (cluster or system or apiserver) and not gpu"
+	$(TEST_GPU) -n 0 -m "$(KEPT) and gpu"
 
 .PHONY: test-gpu
 test-gpu: $(KERNEL) ## All GPU tests, on this machine's GPUs or else on simulated ones: minutes
@@ -212,9 +212,9 @@ OTHER_IMPLEMENTATIONS = $(addprefix tests/strategies/test_against_,byzfl.py flow
 TOOLS = tests/benchmarks tests/devcluster tests/soak
 GANG = tests/controller/test_gang_scheduling.py
 NOT_WEEKLY = $(addprefix --ignore=,$(SHARES) $(OTHER_IMPLEMENTATIONS) $(TOOLS) $(GANG))
-# On a real cluster it is the other way round, and only these are in the gate.
+# On a real cluster it is the other way round, and only these files' release tests are in the gate.
 GATE_CLUSTER = tests/e2e/test_readme.py tests/e2e/test_released_upgrade.py
-RELEASE_HERE = release and not cluster and not gpu
+RELEASE_HERE = not ($(KEPT)) and not ($(OF_CHECK)) and not cluster and not gpu
 TEST_ON_CLUSTER = workers=$$($(PYTHON) -m devcluster.disk) && $(TEST) -n $$workers -m "release and cluster"
 
 test-release-tests: $(addprefix test-release-tests.,forking starting unforked ports rest)
@@ -223,14 +223,17 @@ test-release-tests.forking: tools $(KERNEL)
 test-release-tests.starting: tools $(KERNEL)
 	$(TEST_UNFORKED) -n 2 -m "$(RELEASE_HERE)" $(STARTING) --ignore=$(PORTS)
 test-release-tests.unforked: $(KERNEL) # .ci/run has run these, but with forked programs
-	$(TEST_UNFORKED) -n 2 -m "(smoke or processes) and $(PYTHON_ONLY)" $(STARTING) $(SMOKE)
+	$(TEST_UNFORKED) -n 2 -m "$(KEPT) and (smoke or processes) and $(PYTHON_ONLY)" $(STARTING) $(SMOKE)
 test-release-tests.ports: $(KERNEL)
 	$(TEST) -n 0 -m "$(RELEASE_HERE)" $(PORTS)
 test-release-tests.rest: tools proxies $(KERNEL)
 	$(TEST) -n 3 -m "$(RELEASE_HERE)" $(addprefix --ignore=,$(FORKING) $(STARTING)) $(NOT_WEEKLY)
 test-release-gpu: tools $(KERNEL)
-	$(TEST_GPU) -n 2 -m "release and gpu" $(NOT_WEEKLY)
-test-release-cluster: tools
+	$(TEST_GPU) -n 2 -m "gpu and not ($(KEPT))" $(NOT_WEEKLY)
+test-release-cluster: $(addprefix test-release-cluster.,short long)
+test-release-cluster.short: tools
+	$(TEST) -n 2 -m "cluster and not release and not ($(KEPT))"
+test-release-cluster.long: tools
 	$(TEST_ON_CLUSTER) $(GATE_CLUSTER)
 
 test-weekly-shares: tools $(KERNEL)
@@ -241,7 +244,7 @@ test-weekly-tools: $(addprefix test-weekly-tools.,cpu gpu)
 test-weekly-tools.cpu: tools proxies $(KERNEL)
 	$(TEST_UNFORKED) -n 2 -m "$(RELEASE_HERE)" $(TOOLS)
 test-weekly-tools.gpu: $(KERNEL)
-	$(TEST_GPU) -n 2 -m "release and gpu" $(TOOLS)
+	$(TEST_GPU) -n 2 -m "gpu and not ($(KEPT))" $(TOOLS)
 test-weekly-cluster: tools
 	$(TEST_ON_CLUSTER) $(addprefix --ignore=,$(GATE_CLUSTER))
 

@@ -32,7 +32,7 @@ class Family:
         sizes: What the tiny language model needs besides `SIZES`.
         vision: The config of its vision tower, if it has one.
         quantization: The `quantization_config` of its files, which are otherwise in bfloat16.
-        is_quick: Whether `.ci/run` tests it, and not only the release tests.
+        is_quick: Whether its tests lack the mark `release`.
     """
 
     name: str

@@ -61,6 +61,7 @@ def test_a_released_manifest_gives_the_same_words_and_parameters(released) -> No
 
 
 @pytest.mark.apiserver
+@pytest.mark.stored
 def test_the_api_server_stores_released_recipes_unchanged(a_training, kubectl) -> None:
     for name, released in RELEASED.items():
         document = a_training(name=f"released-{name}") | {"spec": released["spec"]}

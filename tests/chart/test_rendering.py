@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 import yaml
 
 import fedtrain
@@ -132,6 +133,7 @@ def test_names_follow_the_release(rendered):
     assert {"ours", "ours-lease", "ours-dashboard"} <= names
 
 
+@pytest.mark.smoke
 def test_the_plain_manifest_is_what_the_chart_renders_to(helm_program):
     assert (ROOT / install.PATH).read_text() == install.render(helm_program), (
         "manifests/install.yaml is stale: run `make manifests`"

@@ -44,6 +44,7 @@ def test_the_service_has_your_annotations(rendered):
 
 
 @pytest.mark.thorough
+@pytest.mark.stored
 def test_the_values_of_the_released_chart_keep_the_ingress(helm, tmp_path):
     """`helm upgrade --reuse-values` renders the new templates with the old defaults."""
     with tarfile.open(Path(__file__).with_name("fedtrain-0.1.0.tgz")) as released:

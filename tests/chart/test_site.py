@@ -155,6 +155,7 @@ def test_the_role_grants_exactly_what_the_agent_uses(rendered):
 
 
 @pytest.mark.apiserver
+@pytest.mark.stored
 def test_an_upgrade_keeps_the_sites_key(kubectl, helm, tmp_path):
     hospital = Hospital(kubectl, helm, f"site-{uuid.uuid4().hex[:8]}", tmp_path)
     hospital.install("--set=crds.enabled=false")  # the tests' API server has the CRDs already

@@ -178,6 +178,7 @@ def test_a_summary_says_what_an_auc_above_chance_means(low, unfit, warns) -> Non
     ("stored", "shown"),
     [("no passage of the", "no long passage counted in"), ("a passage of 3 of", "counted in 3 of")],
 )
+@pytest.mark.stored
 def test_passages_that_0_6_stored_are_reworded(tmp_path: Path, show, stored, shown) -> None:
     file = tmp_path / "scratch/north/notes-12345678/north/answers/repeated-2.txt"
     file.parent.mkdir(parents=True)

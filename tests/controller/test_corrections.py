@@ -75,6 +75,7 @@ async def test_the_cure_alone_replaces_a_refused_job(harness, pods, cure):
     assert (await harness.status())["phase"] != "Blocked"
 
 
+@pytest.mark.stored
 async def test_an_upgrade_leaves_a_job_without_the_digest_alone(harness):
     await harness.apply(a_training(security={"runAsUser": 1000}))
     await harness.settle()
@@ -141,6 +142,7 @@ async def store_one_policy_for_the_hub(harness) -> None:
         await harness.delete("networkpolicies", name)
 
 
+@pytest.mark.stored
 async def test_an_upgrade_lets_the_operator_reach_a_started_hub_on_aks(harness):
     async def is_reached() -> bool:
         policies = (await harness.api.request("GET", harness.path("networkpolicies")))["items"]
@@ -168,6 +170,7 @@ async def test_a_started_training_goes_on_if_its_new_policies_are_rejected(harne
     assert set(await harness.jobs()) == {FIRST}
 
 
+@pytest.mark.stored
 async def test_an_upgrade_replaces_a_fetch_that_a_policy_with_an_ipv6_except_selects(harness):
     await harness.apply(a_training(model={"base": {"hub": "org/tiny"}}))
     await harness.settle()

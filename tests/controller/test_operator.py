@@ -63,6 +63,7 @@ async def versions(harness: ControllerHarness) -> list[str]:
     return [thing["metadata"]["resourceVersion"] for thing in objects]
 
 
+@pytest.mark.smoke
 async def test_a_training_from_apply_to_success_and_then_not_one_write(harness, start):
     """The test also causes two rare requests: the operator reads an earlier training's
     PersistentVolumeClaim, and deletes old FederatedRounds.

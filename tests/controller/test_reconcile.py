@@ -7,7 +7,7 @@ from fedoperator.hub_client import HubClient
 from fedoperator.kube import errors
 from tests.support.controller.harness import NAME, OperatorCrashed, a_training
 
-pytestmark = pytest.mark.apiserver
+pytestmark = [pytest.mark.apiserver, pytest.mark.smoke]
 
 
 async def test_the_first_reconcile_creates_round_status_claim_and_prepare_job(harness):

@@ -12,7 +12,6 @@ from generate import __main__ as generate
 WITHOUT_HELM = [kind for kind in generate.KINDS if kind != "install"]
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("kind", WITHOUT_HELM)
 def test_the_committed_files_are_the_generated_ones(
     capsys: pytest.CaptureFixture[str], kind: str

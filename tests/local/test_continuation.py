@@ -150,6 +150,7 @@ def test_the_copy_carries_the_earlier_guarantee_but_no_accepted_updates(copied):
     assert json.loads((folder / contract.MANIFEST_FILE).read_text())["last_accepted"] == {}
 
 
+@pytest.mark.stored
 def test_a_run_of_a_released_version_continues_with_its_own_hash_algorithm(tmp_path):
     subprocess.run(
         ["tar", "xzf", Path(__file__).with_name("released.tar.gz")], cwd=tmp_path, check=True

@@ -17,6 +17,7 @@ pytestmark = pytest.mark.processes
 RELEASED = Path(__file__).with_name("released.tar.gz")
 
 
+@pytest.mark.stored
 def test_a_run_that_was_begun_by_a_released_version_is_finished_with_its_digests(
     federation: Any,
 ) -> None:

@@ -302,6 +302,7 @@ def test_every_rank_is_given_the_layers_that_rank_0_kept(north: AtHome) -> None:
         assert (model["head.w"][0, 0], model["head.n"][0]) == (MARK + 1, 8)
 
 
+@pytest.mark.stored
 def test_a_mask_that_an_earlier_version_kept_is_passed_over(tmp_path: Path) -> None:
     from fedtrain.files.tensorfile import TensorFile, TensorWriter, plan
 

@@ -71,6 +71,7 @@ def test_one_table_in_several_files_has_its_people_once(tmp_path):
 
 
 @pytest.mark.parametrize("options", [{}, PRIVATE])
+@pytest.mark.stored
 def test_the_people_that_version_0_2_held_out_still_are(tmp_path, options):
     ids = [*range(10), *(f"{n}.0" for n in range(10)), *(f" P{n}" for n in range(10))]
     table = "patient,text\n" + "".join(f"{one},{one}\n" for one in ids)

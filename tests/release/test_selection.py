@@ -19,7 +19,7 @@ KINDS = [
     {*need, *(mark for mark in others if mark)}
     for need in ([], ["gpu"], ["apiserver"], ["cluster"], ["apiserver", "cluster"])
     for others in itertools.product(
-        ["", "thorough"], ["", "processes"], ["", "system"], ["", "smoke"]
+        ["", "thorough"], ["", "processes"], ["", "system"], ["", "smoke", "promise", "stored"]
     )
 ]
 """The marks that a test may have, apart from `release`."""
@@ -66,17 +66,24 @@ QUICK_TARGETS = {
 @pytest.mark.parametrize("place", QUICK_TARGETS)
 def test_the_tiers_add_up_to_all_tests(place: str, tmp_path: Path) -> None:
     tiers = {target: list_steps(target) for target in TARGETS}
+    repeated = list_steps("test-release-tests.unforked")
+    gate = [step for step in list_steps("test-release") if step not in repeated]
     for number, marks in enumerate([*KINDS, *(kind | {"release"} for kind in KINDS)]):
         file = tmp_path / f"test_{number}.py"
         file.write_text(f"pytestmark = [{', '.join(f'pytest.mark.{m}' for m in sorted(marks))}]")
         runs = [t for t in tiers for step in tiers[t] if is_selected(step, place, file, marks)]
+        needs = marks & {"system", "apiserver", "cluster", "gpu"}
+        is_slow = marks & {"thorough", "processes"} and "smoke" not in marks
         if "release" in marks:
             assert runs == [], marks
-        elif marks <= {"thorough", "processes", "smoke"}:
-            is_slow = marks and "smoke" not in marks
-            assert runs == ["test-slow" if is_slow else QUICK_TARGETS[place]], marks
+            continue
+        if not needs and not is_slow:
+            assert runs == [QUICK_TARGETS[place]], marks
+        elif marks & {"promise", "stored", "smoke"}:
+            assert runs == ["test-cluster" if needs else "test-slow"], marks
         else:
-            assert runs == ["test-cluster"], marks
+            assert runs == [], marks
+        assert len(runs) + sum(is_selected(step, place, file, marks) for step in gate) == 1, marks
 
 
 PARTS = [

@@ -63,7 +63,7 @@ class Checkout:
 
 BUILD = ["wheel", "sbom", "chart", "wheel"]
 STEPS = 5
-"""The runs of pytest in the parts that have several."""
+"""The runs of pytest in the part `tests`."""
 
 
 @pytest.fixture

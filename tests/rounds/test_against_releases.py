@@ -60,6 +60,7 @@ play_version = functools.cache(release_comparison.play_version)
     "seeds",
     [pytest.param(SAMPLE, id="sample"), pytest.param(ALL_SEEDS, id="all", marks=for_release)],
 )
+@pytest.mark.stored
 def test_no_history_is_worse_than_with_a_release_unless_that_is_intended(release, seeds):
     listed = [one for one in INTENDED if one.release == release]
     intended = set()

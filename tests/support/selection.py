@@ -10,7 +10,10 @@ import re
 from collections.abc import Collection
 from pathlib import Path
 
-MARKS = ("thorough", "processes", "system", "apiserver", "cluster", "gpu", "smoke", "promise")
+MARKS = (
+    *("thorough", "processes", "system", "apiserver", "cluster", "gpu"),
+    *("smoke", "promise", "stored"),
+)
 SYSTEM_FIXTURES = frozenset({"helm_program", "promtool", "reader"})
 """A test that uses one of these fixtures has the mark `system`."""
 
