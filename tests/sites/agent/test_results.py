@@ -53,7 +53,7 @@ __all__ = ["agent"]  # fixtures
 pytestmark = pytest.mark.processes
 
 BUDGET = {"epsilon": 8, "delta": 1e-5, "rounds": 2}
-SIZES = itertools.count(1000)
+SIZES = itertools.count(1001)  # after the default size of `Coordinator.model`
 """Each test has a model with another digest, because the gateway remembers earlier reports."""
 
 CHECK = contract.Memorization(
