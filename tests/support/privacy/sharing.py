@@ -83,7 +83,9 @@ def script(
 
 
 def remove_noise(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(randomness.SecretStream, "draw_normal", lambda _, count: np.zeros(count))
+    patch.setattr(
+        randomness.SecretStream, "draw_normal", lambda _, count: torch.zeros(count).double()
+    )
 
 
 @dataclass(kw_only=True)
