@@ -16,7 +16,7 @@ from torch._decomp import decomposition_table
 from torch.distributed import distributed_c10d
 from torch.utils._pytree import tree_leaves, tree_map
 
-from . import graphs, varlen  # sitecustomize.py loads this folder under another name
+from . import varlen  # sitecustomize.py loads this folder under another name
 
 LARGEST_COMPUTED = 4096
 """The most elements of a tensor of weights or activations that a hollow simulation computes."""
@@ -92,7 +92,6 @@ def install(package: str) -> None:
     torch.backends.cudnn.enabled = False
     torch.backends.cuda.enable_cudnn_sdp(False)
     _mode.install()
-    graphs.install()
 
 
 def _replace_kernels(namespace: str) -> None:
@@ -112,13 +111,7 @@ def _replace_kernels(namespace: str) -> None:
             kernel = functools.partial(_run_on_host, op)
             if full_name in own:
                 kernel = functools.partial(_call_by_name, own[full_name], op)
-            library.impl(op, functools.partial(_launch, kernel, op), "CUDA", allow_override=True)
-
-
-def _launch(kernel: Callable[..., Any], op: Any, /, *args: Any, **kwargs: Any) -> Any:
-    if (graph := graphs.Graph.capturing) is None:
-        return kernel(*args, **kwargs)
-    return graph.record(kernel, op, args, kwargs, _is_hollow)
+            library.impl(op, kernel, "CUDA", allow_override=True)
 
 
 def _call_by_name(kernel: Callable[..., Any], op: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -164,8 +157,6 @@ def _run_on_host(op: Any, /, *args: Any, **kwargs: Any) -> Any:
         kwargs["generator"] = _derive_generator(kwargs.get("generator"), device)
     elif name == "native_dropout" and not hollow:  # it takes no generator, but uses the default one
         op = functools.partial(_run_with_generator, _derive_generator(None, device), op)
-    elif name == "_conv_depthwise2d" and not hollow:  # on a CPU, it is a grouped convolution
-        op = _convolve_depthwise
     elif name == "_fused_rms_norm_backward":  # it has no CPU kernel
         op = decomposition_table[op]
     outs = [kwargs[argument.name] for argument in schema.arguments if argument.is_out]
@@ -253,13 +244,6 @@ def _resolve_masks(indices: Iterable[torch.Tensor | None]) -> list[torch.Tensor 
         else:
             resolved.append(index)
     return resolved
-
-
-def _convolve_depthwise(
-    inputs: torch.Tensor, weight: torch.Tensor, _: Any, *options: Any
-) -> torch.Tensor:
-    bias, stride, padding, dilation = options
-    return torch.conv2d(inputs, weight, bias, stride, padding, dilation, groups=inputs.shape[1])
 
 
 def _run_with_generator(generator: torch.Generator, op: Any, /, *args: Any, **kwargs: Any) -> Any:

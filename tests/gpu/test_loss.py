@@ -1,10 +1,7 @@
 """On a GPU, the recipe SFT computes its loss in pieces, with the result of whole logits."""
 
-import contextlib
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import pytest
 import torch
@@ -44,21 +41,6 @@ def a_recipe(folder: Path, model: Any, lora: str | None = None, device: str = "c
     return recipe
 
 
-@contextlib.contextmanager
-def note_logits(model: Any) -> Iterator[list[int]]:
-    """Yield a list that gets the tokens of each call of the output layer."""
-    head, sizes = model.get_output_embeddings(), []
-    forward = type(head).forward
-
-    def note(layer: Any, states: torch.Tensor) -> torch.Tensor:
-        if layer is head:
-            sizes.append(states.shape[:-1].numel())
-        return forward(layer, states)
-
-    with mock.patch.object(type(head), "forward", note):
-        yield sizes
-
-
 def compare_with_whole_logits(recipe: SFT, batch: Batch, tolerance: float = 1e-5) -> int:
     """Check the losses and gradients, and return the most tokens whose logits existed at once."""
     model = recipe.model
@@ -68,22 +50,23 @@ def compare_with_whole_logits(recipe: SFT, batch: Batch, tolerance: float = 1e-5
     labels = batch["labels"][:, 1:]
     expected = functional.cross_entropy(logits[:, :-1].float().mT, labels, reduction="none").sum(1)
     recipe.objective.inspect_model()
-    with note_logits(model) as sizes:
-        found = recipe.objective.compute_losses(model, batch)
+    head, sizes = model.get_output_embeddings(), []
+    forward = head.forward
+    head.forward = lambda states: sizes.append(states.shape[:-1].numel()) or forward(states)
+    found = recipe.objective.compute_losses(model, batch)
     assert found.tolist() == pytest.approx(expected.tolist(), rel=tolerance)
     one, other = (
         torch.cat([part.ravel() for part in torch.autograd.grad(losses.sum(), trained)])
         for losses in (found, expected)
     )
     assert one.dist(other) < tolerance * other.norm()
-    with note_logits(model) as scored:
-        losses, learned, wrong = zip(*recipe.scorer.predict(batch), strict=True)
+    losses, learned, wrong = zip(*recipe.scorer.predict(batch), strict=True)
     assert list(losses) == pytest.approx(expected.tolist(), rel=tolerance)
     assert list(learned) == (labels != -100).sum(1).tolist()
     is_wrong = logits[:, :-1].argmax(2) != labels
     for positions, row, is_learned in zip(wrong, is_wrong, labels != -100, strict=True):
         assert positions == row[is_learned].nonzero()[:, 0].tolist()
-    return max(sizes + scored)
+    return max(sizes)
 
 
 @pytest.mark.parametrize(
@@ -95,24 +78,11 @@ def compare_with_whole_logits(recipe: SFT, batch: Batch, tolerance: float = 1e-5
         ("granite", {"logits_scaling": 6.0}),
     ],
 )
-@pytest.mark.parametrize("lora", [None, "q_proj"])
 def test_pieces_keep_what_a_model_does_to_its_logits(
-    tmp_path: Path, kind: str, options: dict[str, Any], lora: str | None
+    tmp_path: Path, kind: str, options: dict[str, Any]
 ) -> None:
-    recipe = a_recipe(tmp_path, a_model(kind, **options), lora)
+    recipe = a_recipe(tmp_path, a_model(kind, **options))
     assert compare_with_whole_logits(recipe, pad_records(RECORDS)) == TOKENS
-
-
-@pytest.mark.parametrize(("lora", "times"), [("q_proj", 1), (None, 2)])
-def test_a_frozen_output_layer_computes_each_logit_once(
-    tmp_path: Path, lora: str | None, times: int
-) -> None:
-    recipe = a_recipe(tmp_path, a_model(), lora)
-    recipe.objective.inspect_model()
-    batch = {name: rows.cuda() for name, rows in pad_records(RECORDS).items()}
-    with note_logits(recipe.model) as sizes:
-        recipe.objective.compute_losses(recipe.model, batch).sum().backward()
-    assert sum(sizes) == 10 * times
 
 
 @pytest.mark.filterwarnings("ignore:Setting `save_embedding_layers`")
@@ -122,9 +92,8 @@ def test_pieces_train_an_adapter_on_the_output_layer_with_packing(tmp_path: Path
     assert compare_with_whole_logits(recipe, row) == TOKENS
 
 
-@pytest.mark.parametrize("lora", [None, "q_proj"])
-def test_pieces_work_under_autocast(tmp_path: Path, lora: str | None) -> None:
-    recipe = a_recipe(tmp_path, a_model(), lora)
+def test_the_backward_pass_repeats_a_piece_under_autocast(tmp_path: Path) -> None:
+    recipe = a_recipe(tmp_path, a_model())
     recipe.model.forward = torch.autocast("cuda", torch.bfloat16)(recipe.model.forward)
     assert compare_with_whole_logits(recipe, pad_records(RECORDS), tolerance=0.02) == TOKENS
 
@@ -163,11 +132,8 @@ def test_the_cpu_computes_all_logits_at_once(tmp_path: Path) -> None:
     assert compare_with_whole_logits(recipe, pad_records(RECORDS)) == 10
 
 
-@pytest.mark.parametrize("lora", [None, "q_proj"])
-def test_pieces_can_be_part_of_a_checkpoint_as_in_a_private_pass(
-    tmp_path: Path, lora: str | None
-) -> None:
-    recipe = a_recipe(tmp_path, a_model(), lora)
+def test_pieces_can_be_part_of_a_checkpoint_as_in_a_private_pass(tmp_path: Path) -> None:
+    recipe = a_recipe(tmp_path, a_model())
     compute = recipe.objective.compute_losses
     recipe.objective.compute_losses = lambda *given: checkpoint(
         compute, *given, use_reentrant=False
@@ -175,19 +141,14 @@ def test_pieces_can_be_part_of_a_checkpoint_as_in_a_private_pass(
     assert compare_with_whole_logits(recipe, pad_records(RECORDS)) == TOKENS
 
 
-@pytest.mark.parametrize("lora", [None, "q_proj"])
-def test_a_row_that_learns_nothing_still_reaches_every_weight(
-    tmp_path: Path, lora: str | None
-) -> None:
-    recipe = a_recipe(tmp_path, a_model(), lora)
+def test_a_row_that_learns_nothing_still_reaches_every_weight(tmp_path: Path) -> None:
+    recipe = a_recipe(tmp_path, a_model())
     recipe.objective.inspect_model()
     batch = pad_records([{"input_ids": [1, 2], "labels": [-100, -100]}])
     losses = recipe.objective.compute_losses(recipe.model, {k: v.cuda() for k, v in batch.items()})
     losses.sum().backward()
     assert losses.tolist() == [0]
-    assert not any(
-        weight.grad.any() for weight in recipe.model.parameters() if weight.requires_grad
-    )
+    assert not any(weight.grad.any() for weight in recipe.model.parameters())
 
 
 def test_a_pass_needs_less_memory_than_the_logits_of_its_tokens(

@@ -61,7 +61,7 @@ def test_a_noisy_sum_is_on_a_grid_of_about_a_thousandth_of_the_deviation(hospita
 
 def test_the_noise_is_normal_also_in_its_tails_and_independent_within_pairs():
     count = 400_001
-    drawn = randomness.SecretStream(randomness.draw_key()).draw_normal(count).numpy()
+    drawn = randomness.SecretStream(randomness.draw_key()).draw_normal(count)
     assert (drawn.dtype, len(drawn)) == (np.float64, count)
     for edge in (-3.5, -2.0, -1.0, 0.0, 0.5, 2.0, 3.5):
         chance = (1 + math.erf(edge / math.sqrt(2))) / 2

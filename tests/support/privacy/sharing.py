@@ -83,9 +83,7 @@ def script(
 
 
 def remove_noise(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(
-        randomness.SecretStream, "draw_normal", lambda _, count: torch.zeros(count).double()
-    )
+    patch.setattr(randomness.SecretStream, "draw_normal", lambda _, count: np.zeros(count))
 
 
 @dataclass(kw_only=True)

@@ -69,6 +69,6 @@ class ShareMasker:
                 yield spec.name, start, self._masks.hide(spec.name, start, integers)
 
     def _add_share(self, values: Array) -> Array:
-        noisy = self._noise.draw_normal(values.size).numpy() * (self._share.deviation * CLIP)
+        noisy = self._noise.draw_normal(values.size) * (self._share.deviation * CLIP)
         noisy += values
         return fixed_point.round_and_wrap(noisy, self._share.scale)

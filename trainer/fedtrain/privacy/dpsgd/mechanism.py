@@ -7,6 +7,7 @@ when a certain person was drawn, which no epsilon covers.
 import math
 from collections.abc import Sequence
 
+import numpy as np
 import torch
 from torch import Tensor
 from torch.linalg import vector_norm
@@ -15,8 +16,8 @@ from fedtrain.models.tensor_names import as_real
 from fedtrain.privacy.accounting import CLIP
 from fedtrain.privacy.dpsgd.randomness import SecretStream
 
-_PIECE = {"cpu": 1 << 15, "cuda": 1 << 20}
-"""Most values that get their noise at once, so that its memory does not grow with a model."""
+PIECE = 1 << 15
+"""Most values that get their noise at once, so that the CPU's memory does not grow with a model."""
 
 _BLOCK = 1 << 12
 
@@ -125,9 +126,11 @@ def add_noise(total: Tensor, deviation: float, stream: SecretStream) -> None:
     """
     grid = 2.0 ** round(math.log2(deviation / 1000))
     values = as_real(total).view(-1)
-    device = total.device if total.is_cuda else torch.device("cpu")  # Others may lack float64.
-    for piece in torch.split(values, _PIECE[device.type]):
-        noisy = stream.draw_normal(piece.numel(), device).mul_(deviation).add_(piece.to(device))
-        noisy.mul_(1 / grid).round_()
+    for at in range(0, values.numel(), PIECE):
+        piece = values[at : at + PIECE]
+        noisy = stream.draw_normal(piece.numel())
+        noisy *= deviation
+        noisy += piece.numpy(force=True)
+        np.rint(np.multiply(noisy, 1 / grid, out=noisy), out=noisy)
         noisy += 0.0  # turns -0.0, whose sign would show on which side the sum was, into 0.0
-        piece.copy_(noisy.mul_(grid))
+        piece.copy_(torch.from_numpy(np.multiply(noisy, grid, out=noisy)))

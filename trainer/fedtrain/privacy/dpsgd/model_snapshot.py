@@ -68,10 +68,6 @@ class ModelSnapshot:
             or not all(map(is_, chain.from_iterable(self._views), self._items, strict=True))
         )
 
-    def is_outdated(self) -> bool:
-        """Whether `restore` would have anything to undo."""
-        return self._has_other_attributes() or any(one.has_changed() for one in self._tensors)
-
     def restore(self, before_replacing: Callable[[], None] = lambda: None) -> None:
         """Undo all changes. before_replacing: called first if an attribute has to be put back."""
         if self._has_other_attributes():
@@ -99,12 +95,9 @@ class _SavedTensor:
         self._values = tensor.to(tensor.device if self._is_small else "cpu", copy=True)
         self._marks = self._read_marks()
 
-    def has_changed(self) -> bool:
-        is_touched = self._read_marks() != self._marks
-        return is_touched or (self._is_small and not torch.equal(self._tensor, self._values))
-
     def restore(self) -> None:
-        if self.has_changed():
+        is_touched = self._read_marks() != self._marks
+        if is_touched or (self._is_small and not torch.equal(self._tensor, self._values)):
             # Not in place, because the tensor may now have another shape, or a record's memory.
             self._tensor.data = self._values.to(self._device, copy=True)
             self._marks = self._read_marks()

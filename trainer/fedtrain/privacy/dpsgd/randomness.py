@@ -2,7 +2,7 @@
 
 torch's and numpy's generators are not cryptographic: weights without a gradient show their noise
 bare, from which anyone could compute the rest of it. So the noise and the draws come from BLAKE3's
-keyed output stream, on the CPU. A GPU only turns those bits into normal numbers.
+keyed output stream, on the CPU.
 """
 
 import math
@@ -16,9 +16,8 @@ import torch
 from blake3 import blake3
 from numpy.typing import NDArray
 
-_LEAST_PAIRS = {"cpu": 1 << 11, "cuda": 1 << 19}
+_LEAST_PAIRS = 1 << 11
 """Small tensors share one computation of normal numbers."""
-_CPU = torch.device("cpu")
 _WORDS = 624
 _HEAD = struct.Struct("<QiiQ")
 """The first fields of the state of torch's Mersenne Twister: seed, left, seeded, next."""
@@ -37,7 +36,7 @@ class SecretStream:
     def __init__(self, key: bytes) -> None:
         self._hash = blake3(key=key)
         self._position = 0
-        self._normal = torch.zeros(0, dtype=torch.float64)
+        self._normal = np.zeros(0)
 
     def draw_subset(self, count: int, rate: float) -> NDArray[np.intp]:
         """Each number below `count` with the probability `rate`, rounded down to 32 bits."""
@@ -48,18 +47,17 @@ class SecretStream:
         """Multiples of 2⁻⁵³ in [0, 1)."""
         return (self._draw_words(count) & (2**53 - 1)).astype(np.float64) * 2.0**-53
 
-    def draw_normal(self, count: int, device: torch.device = _CPU) -> torch.Tensor:
+    def draw_normal(self, count: int) -> NDArray[np.float64]:
         """Standard normal numbers (Box and Muller 1958); a radius of 63 bits reaches 9."""
-        if len(self._normal) < count or self._normal.device != device:
-            pairs = max(_LEAST_PAIRS[device.type], (count + 3) // 4 * 2)
-            words = torch.tensor(self._draw_words(pairs + pairs // 2), device=device)
-            uniform = (words[:pairs] & words.new_tensor(2**63 - 1)).double().add_(0.5)
+        if len(self._normal) < count:
+            pairs = max(_LEAST_PAIRS, (count + 3) // 4 * 2)
+            uniform = torch.from_numpy(np.add(self._draw_words(pairs) & (2**63 - 1), 0.5))
             radius = uniform.mul_(2.0**-63).log_().mul_(-2).sqrt_()
-            angle = words[pairs:].view(torch.int32).double().mul_(math.pi / 2**31)
-            both = angle.new_empty(2, pairs)
+            angle = torch.from_numpy(self._draw_words(pairs // 2).view("<i4") * (math.pi / 2**31))
+            both = torch.empty(2, pairs, dtype=torch.float64)
             torch.cos(angle, out=both[0])
             torch.sin(angle, out=both[1])
-            self._normal = both.mul_(radius).view(-1)
+            self._normal = both.mul_(radius).view(-1).numpy()
         drawn, self._normal = self._normal[:count], self._normal[count:]
         return drawn
 

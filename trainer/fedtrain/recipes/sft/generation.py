@@ -18,7 +18,7 @@ from transformers.modeling_outputs import BaseModelOutput
 
 from fedtrain import compat
 from fedtrain.log import log
-from fedtrain.recipes.sft import cpu_cache, decoding_graph
+from fedtrain.recipes.sft import cpu_cache
 from fedtrain.recipes.sft.prompt_cache import (
     Ids,
     Inputs,
@@ -72,8 +72,6 @@ class Generator:
         is_decoder_with_positions = "position_ids" in self._arguments and not self._has_encoder
         self._may_share = may_share_prefix and is_decoder_with_positions and not _is_sharded(model)
         self._is_sharing_checked = False
-        self._may_replay = is_decoder_with_positions and stops_early
-        self._is_replaying_checked = False
         self._widens = may_widen and model.device.type == "cpu"
 
     @torch.no_grad()
@@ -190,47 +188,20 @@ class Generator:
             output = prefix.read_rest(inputs, self._run_pass, waste)
         if self._widens:
             cpu_cache.grow_in_place(output.get("cache"))
-        chosen = self._choose_tokens(output, len(rows))
         while True:
-            kept = []
-            for at, (row, tokens) in enumerate(zip(rows, chosen.tolist(), strict=True)):
-                answers[row] += tokens
-                has_stopped = self._stops_early and not self._stops.isdisjoint(tokens)
-                if not has_stopped and len(answers[row]) < room:
-                    kept.append(at)
+            logits = output.logits[: len(rows), -1]
+            logits[:, self._given] = -math.inf
+            chosen, kept = logits.argmax(dim=-1), []
+            for at, (row, token) in enumerate(zip(rows, chosen.tolist(), strict=True)):
+                if not (self._stops_early and token in self._stops):
+                    answers[row].append(token)
+                    if len(answers[row]) < room:
+                        kept.append(at)
             rows = [rows[at] for at in kept]
             if not self._is_any_rank_busy(rows):
                 return [list(takewhile(lambda id_: id_ not in self._stops, a)) for a in answers]
             inputs = self._advance(inputs, output, chosen, kept) if rows else self._idle(output)
-            if rows and (steps := self._plan_stretch(len(answers[rows[0]]), room)):
-                chosen = decoding_graph.decode_stretch(self._run_pass, inputs, steps, self._stops)
-            else:
-                output = self._run_pass(inputs)
-                chosen = self._choose_tokens(output, len(rows))
-
-    def _choose_tokens(self, output: Any, rows: int) -> torch.Tensor:
-        """A column with the most likely token of each row."""
-        logits: torch.Tensor = output.logits[:rows, -1:]
-        logits[..., self._given] = -math.inf
-        return logits.argmax(dim=-1)
-
-    def _plan_stretch(self, length: int, room: int) -> int:
-        """How many tokens a CUDA graph should add to answers of `length` tokens, or 0.
-
-        Many answers are only a label, so the first tokens come from ordinary passes. A graph takes
-        memory, so a GPU uses one only while it can recover from running out.
-        """
-        is_worthwhile = min(length, room - length) >= decoding_graph.SHORTEST
-        if not (self._may_replay and self._fills_gpu and is_worthwhile):
-            return 0
-        if not self._is_replaying_checked:
-            if obstacle := decoding_graph.find_obstacle(self._model, self.begin, self._run_pass):
-                log(f"generating uses no CUDA graph, because {obstacle}")
-                self._may_replay = False
-                return 0
-            log("generating replays its passes from CUDA graphs")
-            self._is_replaying_checked = True
-        return min(room - length, decoding_graph.LONGEST)
+            output = self._run_pass(inputs)
 
     def _run_pass(self, inputs: Inputs) -> Any:
         options = {"logits_to_keep": 1} if "logits_to_keep" in self._arguments else {}
@@ -253,12 +224,9 @@ class Generator:
         return {"input_ids": ids, "attention_mask": mask, "decoder_input_ids": start}
 
     def _advance(self, inputs: Inputs, output: Any, chosen: torch.Tensor, kept: Ids) -> Inputs:
-        """The inputs of the next pass, which has only the `kept` rows.
-
-        `chosen` has the tokens since `inputs`, of which the cache lacks only the last.
-        """
+        """The inputs of the next pass, which has only the `kept` rows."""
         index, cache = self._to_tensor(kept), output.get("cache")
-        ids, mask = chosen[index, -1:], inputs.get("attention_mask")
+        ids, mask = chosen[index, None], inputs.get("attention_mask")
         name = "decoder_input_ids" if self._has_encoder else "input_ids"
         past: Inputs = {"cache": cache} if isinstance(cache, Cache) else {}
         if not past:  # A model with another kind of state, such as RWKV, reads it all again.
@@ -266,8 +234,7 @@ class Generator:
         elif len(kept) < len(chosen):
             cache.reorder_cache(index)
         if not self._has_encoder:
-            added = (0, chosen.shape[1])
-            longer = None if mask is None else functional.pad(mask[index], added, value=1)
+            longer = None if mask is None else functional.pad(mask[index], (0, 1), value=1)
             return past | self._add_positions(ids, longer)
         encoded = BaseModelOutput(output.encoder_last_hidden_state[index])
         mask = inputs["attention_mask"][index]

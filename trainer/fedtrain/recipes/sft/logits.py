@@ -5,13 +5,11 @@ a step. A hook drops the positions of prompts and padding just before that layer
 forward pass still runs, so whatever it does to its logits afterwards (scaling, capping) is kept.
 """
 
-import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import torch
 from torch.nn import functional
-from transformers.masking_utils import ALL_MASK_ATTENTION_FUNCTIONS, sdpa_mask
 
 from fedtrain import compat
 from fedtrain.log import log
@@ -73,21 +71,6 @@ def unmask_padding(batch: Batch) -> Batch:
     if "attention_mask" not in batch:
         return batch
     return batch | {"attention_mask": torch.ones_like(batch["attention_mask"])}
-
-
-@contextlib.contextmanager
-def skip_padding_masks() -> Iterator[None]:
-    """Tell Transformers that masks hide nothing, because it cannot look while it is captured."""
-
-    def create_mask(**arguments: Any) -> torch.Tensor | None:
-        arguments["attention_mask"] = None
-        return sdpa_mask(**arguments)
-
-    ALL_MASK_ATTENTION_FUNCTIONS["sdpa"] = create_mask
-    try:
-        yield
-    finally:
-        ALL_MASK_ATTENTION_FUNCTIONS.pop("sdpa")
 
 
 def needs_mask(model: Any) -> bool:

@@ -1,7 +1,5 @@
 """SFT's loss: the cross entropy of each learned token, given the true tokens before it."""
 
-import contextlib
-from collections.abc import Iterator
 from typing import Any, Protocol
 
 import torch
@@ -16,7 +14,6 @@ from fedtrain.recipes.sft.logits import (
     needs_mask,
     score_logits,
     shift_labels,
-    skip_padding_masks,
     unmask_padding,
 )
 from fedtrain.recipes.sft.pieces import Pieces, plan_pieces
@@ -48,7 +45,6 @@ class NextTokenObjective(Objective):
         self._shared: SharedPrefix | None = None
         self._cache: PrefixCache | None = None
         self._needs_mask = True
-        self._has_fixed_shapes = False
 
     def inspect_model(self) -> None:
         recipe, model = self.recipe, self.recipe.model
@@ -73,15 +69,6 @@ class NextTokenObjective(Objective):
         if self.cached_prefix:
             self._cache = PrefixCache(self.recipe.model, self.cached_prefix)
 
-    @contextlib.contextmanager
-    def fix_shapes(self) -> Iterator[None]:
-        self._has_fixed_shapes = self._pieces is not None
-        try:
-            with contextlib.nullcontext() if self._needs_mask else skip_padding_masks():
-                yield
-        finally:
-            self._has_fixed_shapes = False
-
     def count_targets(self, batch: Batch) -> torch.Tensor:
         labels = batch["labels"] if self.has_separate_answers else shift_labels(batch["labels"])
         return (labels != IGNORED).sum(dim=1)
@@ -93,8 +80,6 @@ class NextTokenObjective(Objective):
         elif self.may_mix_rows and self._shared and self._shared.can_train:
             inputs = self._shared.join(batch)
         losses, _ = self._score(model, inputs, self._criterion)
-        if self._has_fixed_shapes:
-            return losses.view(len(batch["labels"]), -1).sum(dim=1)
         return sum_by_row(losses, self.count_targets(batch))
 
     def score_test(self, batch: Batch) -> tuple[torch.Tensor, torch.Tensor]:
@@ -111,7 +96,7 @@ class NextTokenObjective(Objective):
             batch = add_decoder_inputs(batch, self.recipe.model.config.decoder_start_token_id)
         width = batch.get("labels", batch["input_ids"]).shape[1]
         if self._pieces is not None and width > self._widest_unpieced:
-            return self._pieces.score(model, batch, criterion, every_token=self._has_fixed_shapes)
+            return self._pieces.score(model, batch, criterion)
         return criterion(*compute_logits(model, batch, self._head))
 
 

@@ -1,9 +1,8 @@
 """Computes the loss a few tokens at a time, so that the logits of all tokens never exist at once.
 
-If the output layer is frozen, each piece leaves only the gradient of its hidden states. Otherwise
-the backward pass computes its logits again, which costs one more product with that layer. All of it
-happens inside the model's forward pass, where autocast is on, FSDP has gathered the layer's weight,
-and DDP sees that the weight is used.
+The backward pass computes each piece's logits again, which costs one more product with the output
+layer. All of it happens inside the model's forward pass, where autocast is on, FSDP has gathered
+the layer's weight, and DDP sees that the weight is used.
 """
 
 from dataclasses import dataclass
@@ -16,9 +15,8 @@ from torch.utils.checkpoint import checkpoint
 from fedtrain.contract.passes import PIECE_BYTES
 from fedtrain.log import log
 from fedtrain.recipes.data import IGNORED
-from fedtrain.recipes.sft.logits import Criterion, find_targets, score_logits, select_inputs
+from fedtrain.recipes.sft.logits import Criterion, find_targets, select_inputs
 from fedtrain.recipes.training.batches import Batch
-from fedtrain.recipes.training.lean_layers import is_customized
 
 _LOGITS_PER_PIECE = PIECE_BYTES // torch.float32.itemsize
 
@@ -41,37 +39,6 @@ class Adjustment:
             return torch.tanh(logits * (self.scale / self.cap)) * self.cap
         return logits if self.scale == 1 else logits * self.scale
 
-    def backpropagate(self, gradient: Tensor, adjusted: Tensor) -> Tensor:
-        """Turn the gradient of `adjusted` into that of the layer's result, in place."""
-        if self.cap is not None:
-            gradient.mul_(1 - (adjusted / self.cap).square())
-        return gradient if self.scale == 1 else gradient.mul_(self.scale)
-
-
-class FrozenHeadLoss(torch.autograd.Function):
-    """Each token's cross entropy, whose gradient in the logits is the softmax minus the target."""
-
-    @staticmethod
-    def forward(
-        context: Any, states: Tensor, targets: Tensor, head: Any, adjustment: Adjustment
-    ) -> Tensor:
-        logits = head.forward(states)  # calling the layer would run the hook again
-        adjusted = adjustment.apply(logits.float())
-        logarithms = adjusted.log_softmax(dim=1)
-        is_learned, columns = targets != IGNORED, targets.clamp(min=0)[:, None]
-        losses = -logarithms.gather(1, columns)
-        gradient = torch.exp(logarithms, out=logits)
-        # A probability near 1 would lose its distance from 1 in bfloat16.
-        gradient.scatter_(1, columns, torch.expm1(-losses).to(gradient.dtype))
-        of_states = adjustment.backpropagate(gradient, adjusted) @ head.weight
-        context.save_for_backward(of_states, is_learned)
-        return losses[:, 0].where(is_learned, 0)
-
-    @staticmethod
-    def backward(context: Any, upstream: Tensor) -> tuple[Tensor | None, ...]:
-        of_states, is_learned = context.saved_tensors
-        return of_states * (upstream * is_learned)[:, None], None, None, None
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pieces:
@@ -82,28 +49,16 @@ class Pieces:
     adjustment: Adjustment
     tokens: int
 
-    def score(
-        self, wrapped: Any, batch: Batch, criterion: Criterion, *, every_token: bool = False
-    ) -> tuple[Tensor, Tensor]:
-        """The result of `criterion` for the learned tokens, or with zeros for all others too.
-
-        `wrapped` is `model`, or its DDP.
-        """
-        labels = find_targets(batch).flatten()
-        # Positions, unlike a mask, can select the states without waiting for the model's layers.
-        learned = slice(None) if every_token else (labels != IGNORED).nonzero()[:, 0]
-        is_frozen = criterion is score_logits and torch.is_grad_enabled() and self._is_head_frozen()
+    def score(self, wrapped: Any, batch: Batch, criterion: Criterion) -> tuple[Tensor, Tensor]:
+        """The result of `criterion` for the learned tokens; `wrapped` is `model`, or its DDP."""
+        labels = find_targets(batch)
+        learned = labels != IGNORED
         targets = torch.split(labels[learned], self.tokens)
         scores: list[tuple[Tensor, Tensor]] = []
 
         def score_states(_: Any, given: tuple[Tensor]) -> Tensor:
-            states = torch.split(given[0].flatten(0, 1)[learned], self.tokens)
-            for piece in zip(states, targets, strict=True):
-                if is_frozen:
-                    losses = FrozenHeadLoss.apply(*piece, self.head, self.adjustment)  # type: ignore[no-untyped-call, unused-ignore]
-                    scores.append((losses, losses.new_empty(0, dtype=torch.bool)))
-                else:
-                    scores.append(self._score_twice(criterion, *piece))
+            for piece in zip(torch.split(given[0][learned], self.tokens), targets, strict=True):
+                scores.append(checkpoint(self._score_piece, criterion, *piece, use_reentrant=False))
             return given[0][:1, :0]  # the model continues with the logits of no token
 
         def return_scores(*_: Any) -> tuple[Tensor, ...]:
@@ -116,19 +71,6 @@ class Pieces:
         ):
             losses, wrong = wrapped(**select_inputs(batch), use_cache=False)
         return losses, wrong
-
-    def _is_head_frozen(self) -> bool:
-        """Whether the output layer is a plain product, of which nothing is trained."""
-        is_plain = type(self.head) is torch.nn.Linear and not is_customized(self.head)
-        return is_plain and not any(one.requires_grad for one in self.head.parameters())
-
-    def _score_twice(
-        self, criterion: Criterion, states: Tensor, targets: Tensor
-    ) -> tuple[Tensor, Tensor]:
-        scores: tuple[Tensor, Tensor] = checkpoint(
-            self._score_piece, criterion, states, targets, use_reentrant=False
-        )
-        return scores
 
     def _score_piece(
         self, criterion: Criterion, states: Tensor, targets: Tensor

@@ -1,6 +1,5 @@
 """What a recipe minimizes: how its records make a batch, and the loss of that batch."""
 
-import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -58,10 +57,6 @@ class Objective(ABC):
 
     def begin_private_step(self) -> None:
         """Do the work that all records of a private step share, which depends on none of them."""
-
-    def fix_shapes(self) -> contextlib.AbstractContextManager[None]:
-        """Within this, `compute_losses` should read no values, so that a CUDA graph can hold it."""
-        return contextlib.nullcontext()
 
     def make_up(self, length: int) -> Record:
         """A record with rows of `length` tokens that takes as much memory as any real one."""

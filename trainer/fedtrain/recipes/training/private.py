@@ -74,16 +74,13 @@ class PrivateLoop:
     def _take_step(self, rnd: Round, steps: PrivateSteps, records: Records) -> list[float]:
         """Take a step, and return the sum and the number of its finite losses on all ranks."""
         share = steps.divide(steps.draw())[steps.ranks.rank]
-        passes = []
+        total, count = 0.0, 0
         for losses in self.passes.add_to_step(steps, [records[index] for index in share]):
-            passes.append(losses)  # Reading them now would keep the next pass waiting for a GPU.
+            finite = losses[losses.isfinite()]  # a record without labels has the loss NaN
+            total, count = total + finite.sum().item(), count + len(finite)
             rnd.alive()
         steps.restore_model()  # the last pass may have failed half-way
         steps.finish()
-        total, count = 0.0, 0
-        for losses in passes:
-            finite = losses[losses.isfinite()]  # a record without labels has the loss NaN
-            total, count = total + finite.sum().item(), count + len(finite)
         return self._runner.sum_ranks(total, count)
 
 

@@ -11,16 +11,14 @@ from fedtrain.privacy.dpsgd.mechanism import VectorSum
 from fedtrain.privacy.dpsgd.model_snapshot import ModelSnapshot
 from fedtrain.recipes.training.activations import disable_checkpointing
 from fedtrain.recipes.training.memory import MemoryProbe, count_trained_bytes
-from fedtrain.recipes.training.private_graphs import PrivateGraphs, capture_graphs
 from fedtrain.recipes.training.runner import ModelRunner
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GpuChoices:
-    """vector: None if gradients are clipped tensor by tensor. graphs: None if there are none."""
+    """vector: None if gradients are clipped tensor by tensor."""
 
     vector: VectorSum | None
-    graphs: PrivateGraphs | None
     stops_recomputing: bool
 
     def apply(self, runner: ModelRunner) -> None:
@@ -38,8 +36,7 @@ def fit_private_steps(
     length: int,
     copies: int,
 ) -> GpuChoices:
-    """Spend spare memory on clipping one vector, on keeping activations, and on CUDA graphs, in
-    that order; collective.
+    """Spend spare memory first on clipping one vector, then on keeping activations; collective.
 
     Args:
         run_passes: Differentiates the most demanding made-up records of up to `length` tokens.
@@ -76,15 +73,7 @@ def fit_private_steps(
         probe = create_probe(1 if vector is None else 0)  # the vector comes with its sum
         kept = probe.try_keeping_activations(shape)
         runner.log_activations(kept=kept)
-    graphs = None
-    if vector is not None and (kept or recipe.settings.keep_activations):
-        graphs = capture_graphs(runner, trained, length)
-    if graphs is not None and not create_probe(0).fits_amply(shape):
-        runner.log("private passes use no CUDA graphs, because those would leave too little memory")
-        graphs = None
-    if graphs is not None:
-        runner.log(f"a record of up to {graphs.widths[-1]} tokens is replayed from a CUDA graph")
-    return GpuChoices(vector=vector, graphs=graphs, stops_recomputing=kept)
+    return GpuChoices(vector=vector, stops_recomputing=kept)
 
 
 def _can_join(trained: Sequence[Tensor]) -> bool:
