@@ -137,7 +137,7 @@ TEST_QUICK = $(TEST) -n auto -m "$(OF_CHECK)"
 .PHONY: test
 test: $(KERNEL) ## The core's quick tests and a few whole trainings; it needs only Python
 	$(TEST_QUICK) $(CORE) $(SMOKE)
-	@echo "next: 'make check' adds lint and the other quick tests, and '.ci/run' adds the slow ones"
+	@echo "next: 'make check' adds lint and the other quick tests, and '.ci/run' some slow ones"
 
 .PHONY: check
 check: lint test test-rest ## Lint, and all quick tests and smoke tests; run it before a commit

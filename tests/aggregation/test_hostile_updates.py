@@ -39,7 +39,7 @@ strategy.
 
 CROWDS = tuple(CORPUS[at : at + CROWD] for at in range(0, len(CORPUS), CROWD))
 KINDS = ({"name": "FedAdam"}, {"name": "Median"}, {"name": "Krum"})
-"""The strategies that `.ci/run` attacks: one with a state (FedAdam), one that stacks all updates
+"""The usual sample of strategies: one with a state (FedAdam), one that stacks all updates
 (Median), and one that reads updates twice (Krum).
 """
 
@@ -47,8 +47,8 @@ NAMES = [str(strategy["name"]) for strategy in STRATEGIES]
 
 
 def attacked(rounds: Iterable[Any]) -> list[Any]:
-    """Test parameters: each of the `rounds` with every strategy; `.ci/run` runs each round with
-    only one strategy.
+    """Test parameters: each of the `rounds` with every strategy; all but one strategy of each
+    round are marked `release`.
     """
     return [
         pytest.param(

@@ -192,7 +192,7 @@ def test_a_valid_spec_has_no_problems_and_survives_the_round_trip(a_training, sp
 
 
 @pytest.mark.apiserver
-@pytest.mark.release  # `.ci/run` compares both in test_validation_parity.py
+@pytest.mark.release  # test_validation_parity.py compares both more quickly
 @settings(max_examples=15, deadline=None, suppress_health_check=list(HealthCheck))
 @given(spec=specs())
 def test_the_api_server_accepts_what_problems_accepts(a_training, kubectl, spec) -> None:

@@ -93,7 +93,7 @@ def check_limits(hospital: Hospital, job: Document) -> None:
     assert try_job(hospital.owner.with_namespace("default"), a_backup()) == ""
 
 
-# Kubernetes needs up to 30 s to notice each new CRD. For `.ci/run`, test_admission.py does by
+# Kubernetes needs up to 30 s to notice each new CRD. To be quicker, test_admission.py does by
 # hand what the garbage collector and the namespace controller do here.
 @for_release
 def test_a_site_harms_no_other_jobs_and_keeps_its_limits_whatever_is_deleted(helm, tmp_path):

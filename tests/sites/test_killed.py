@@ -1,7 +1,7 @@
 """Gateway, agents and coordinator are killed at random, and all global models stay the same.
 
-`.ci/run` kills a coordinator in tests/local/test_interruptions.py, the gateway in test_upload.py,
-and the agent in test_restart.py.
+Quicker tests kill a coordinator in tests/local/test_interruptions.py, the gateway in
+test_upload.py, and the agent in test_restart.py.
 """
 
 import contextlib

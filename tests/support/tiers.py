@@ -1,7 +1,7 @@
 """Marks tests that `.ci/run` leaves to `make test-release` or `make test-weekly`.
 
-`for_release` marks a test that takes long. `crossed` and `some` mark the combinations that
-`.ci/run` leaves out, the same combinations in every run.
+`for_release` marks a test that takes long. `crossed` and `some` mark all combinations except
+a sample, which is the same in every run.
 """
 
 import hashlib
@@ -18,7 +18,7 @@ for_release = pytest.mark.release
 def crossed(*axes: Sequence[Any]) -> list[Any]:
     """All combinations of one value of each axis, as parameters of a pytest test.
 
-    `.ci/run` runs only enough combinations to use every value of every axis.
+    The sample has only enough combinations to use every value of every axis.
     """
     sampled = {tuple(n % len(axis) for axis in axes) for n in range(max(map(len, axes)))}
     return [
@@ -32,9 +32,7 @@ def crossed(*axes: Sequence[Any]) -> list[Any]:
 
 
 def some(values: Sequence[Any], *, of: int, ids: Any = str) -> list[Any]:
-    """All values; `.ci/run` runs only one in `of` values, chosen by a hash of the value's
-    name.
-    """
+    """All values; the sample has one in `of` values, chosen by a hash of the value's name."""
     names = [ids(value) for value in values]
     order = sorted(names, key=lambda name: hashlib.sha256(name.encode()).digest())
     sampled = set(order[: math.ceil(len(order) / of)])

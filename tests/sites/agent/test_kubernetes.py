@@ -92,7 +92,7 @@ async def test_a_deleted_consent_ends_the_work_and_nothing_is_sent(agent):
     assert not list(agent.coordinator.root.glob("updates/north/*"))
 
 
-# `.ci/run` only checks that the consent owns the Job, which Kubernetes therefore deletes.
+# A quicker test only checks that the consent owns the Job, which Kubernetes therefore deletes.
 @for_release
 async def test_a_deleted_consent_ends_its_jobs_although_the_agent_is_dead(coordinator, tmp_path):
     audit = {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "None"}]}
