@@ -14,6 +14,7 @@ from fedoperator.rounds.observed import (
     AttemptKey,
     Problem,
     ResidentJob,
+    WorkloadState,
     WorkloadStatus,
 )
 from fedtrain.contract import Role
@@ -56,6 +57,12 @@ class Context:
     def has_hub(self) -> bool:
         """Whether the hub's Job exists, or the training needs no hub."""
         return self.spec.pods != "Resident" or HUB in self.resident_jobs
+
+    @property
+    def awaits_hub(self) -> bool:
+        """Whether the training needs a hub, and none is running."""
+        hub = self.resident_jobs.get(HUB)
+        return not self.has_hub or (hub is not None and hub.job.state is not WorkloadState.READY)
 
     @property
     def spec_changed(self) -> bool:
