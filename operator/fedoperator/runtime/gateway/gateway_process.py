@@ -173,9 +173,11 @@ class GatewayProcess:
         files = ["--tls-cert", str(tls[0]), "--tls-key", str(tls[1])] if tls else []
         if self._tokens is not None:
             files += ["--tokens", str(self._tokens)]
+        # Over TLS, asyncio imitates sendfile in blocks of 16 KiB, at five times the CPU time.
+        plain_reads = {"AIOHTTP_NOSENDFILE": "1"} if tls else {}
         command = processes.Command(
             arguments=[sys.executable, *module, *files],
-            environment=local_commands.inherited_env(),
+            environment=local_commands.inherited_env() | plain_reads,
             folder=self.run_dir.root,
             log=self._log,
         )
