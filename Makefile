@@ -177,7 +177,7 @@ test-gpu: $(KERNEL) ## All GPU tests, on this machine's GPUs or else on simulate
 # A part of test-release or test-weekly is a target, and so is each of its steps, PART.STEP, so that
 # --keep-going runs the later ones after a failure.
 RELEASE_PARTS = tests gpu cluster
-WEEKLY_PARTS = lowest newest older newer shares strategies tools cluster
+WEEKLY_PARTS = lowest newest older newer shares strategies tools long cluster
 CHECK_PART = $(if $(filter-out $(1),$(PART)),$(error PART=$(PART) is not one of: $(1)))
 .PHONY: $(addprefix test-release-,$(RELEASE_PARTS)) $(addprefix test-weekly-,$(WEEKLY_PARTS))
 
@@ -211,7 +211,8 @@ SHARES = tests/shares
 OTHER_IMPLEMENTATIONS = $(addprefix tests/strategies/test_against_,byzfl.py flower.py)
 TOOLS = tests/benchmarks tests/devcluster tests/soak
 GANG = tests/controller/test_gang_scheduling.py
-NOT_WEEKLY = $(addprefix --ignore=,$(SHARES) $(OTHER_IMPLEMENTATIONS) $(TOOLS) $(GANG))
+LONG = tests/sites/test_tutorial.py tests/recipes/test_forked_runs.py # each case takes minutes
+NOT_WEEKLY = $(addprefix --ignore=,$(SHARES) $(OTHER_IMPLEMENTATIONS) $(TOOLS) $(GANG) $(LONG))
 # On a real cluster it is the other way round, and only these files' release tests are in the gate.
 GATE_CLUSTER = tests/e2e/test_readme.py tests/e2e/test_released_upgrade.py
 RELEASE_HERE = not ($(KEPT)) and not ($(OF_CHECK)) and not cluster and not gpu
@@ -245,6 +246,8 @@ test-weekly-tools.cpu: tools proxies $(KERNEL)
 	$(TEST_UNFORKED) -n 2 -m "$(RELEASE_HERE)" $(TOOLS)
 test-weekly-tools.gpu: $(KERNEL)
 	$(TEST_GPU) -n 2 -m "gpu and not ($(KEPT))" $(TOOLS)
+test-weekly-long: tools $(KERNEL)
+	$(TEST) -n 2 -m "$(RELEASE_HERE)" $(LONG)
 test-weekly-cluster: tools
 	$(TEST_ON_CLUSTER) $(addprefix --ignore=,$(GATE_CLUSTER))
 

@@ -10,7 +10,7 @@ jobs:
   test: # these parts start no pods, and need Debian's packages, such as User-Mode Linux
     strategy:
       fail-fast: false
-      matrix: {part: [lowest, newest, older, newer, shares, strategies, tools]}
+      matrix: {part: [lowest, newest, older, newer, shares, strategies, tools, long]}
     runs-on: ubuntu-26.04
     timeout-minutes: 180
     container:

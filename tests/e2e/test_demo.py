@@ -9,7 +9,7 @@ from devcluster import shell, stack
 from tests.support.docs import ROOT
 from tests.support.e2e import NAMESPACE
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.release]
 
 
 def test_the_demo_shows_its_rounds_its_metrics_and_a_command_that_works(dev_cluster, capsys):

@@ -51,7 +51,7 @@ def a_short(example: str, image: str, pods: str) -> dict:
     return federation
 
 
-@pytest.fixture(scope="module", params=["00-first", pytest.param("01-digits", marks=for_release)])
+@pytest.fixture(scope="module", params=["00-first", "01-digits"])
 def example(request: pytest.FixtureRequest) -> str:
     """The digits example in numpy; `make test-release` adds the example in torch, whose image has
     gigabytes.
@@ -102,11 +102,13 @@ def on_this_machine(begun: None, example: str, tmp_path_factory: pytest.TempPath
     return yaml.safe_load((folder / "out" / "status.yaml").read_text())
 
 
+@for_release
 def test_the_same_federation_gives_the_same_bytes(on_this_machine, on_the_cluster):
     assert on_the_cluster["globalModel"]["round"] == ROUNDS
     assert on_the_cluster["globalModel"]["digest"] == on_this_machine["globalModel"]["digest"]
 
 
+@for_release
 def test_status_records_events_metrics_and_receipts_tell_one_story(on_the_cluster, installed):
     folder = exchange_folder(on_the_cluster)
     events = stack.get("events", "-n", NAMESPACE)["items"]

@@ -22,7 +22,7 @@ from tests.support import hf_mirror
 from tests.support.docs import DOCS, ROOT, commands, run
 from tests.support.e2e import run_printed
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.release]
 
 EXAMPLE = "examples/10-kubernetes"
 SMOL = "HuggingFaceTB/SmolLM2-135M-Instruct"
@@ -128,7 +128,6 @@ def test_the_readmes_model_learns_and_the_tutorial_continues_with_a_trainer_in_n
     assert "README.md: OK" in said
 
 
-@pytest.mark.release
 def test_the_tutorial_ends_with_answers_from_a_pod_without_fedtrain(clone, tmp_path):
     hub_download.link_files(*hub_download.fetch(SMOL, None, None, early=False), tmp_path / SMOL)
 

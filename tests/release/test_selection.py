@@ -88,7 +88,8 @@ def test_the_tiers_add_up_to_all_tests(place: str, tmp_path: Path) -> None:
 
 PARTS = [
     *(f"test-release-{name}" for name in ("tests", "gpu", "cluster")),
-    *(f"test-weekly-{name}" for name in ("shares", "strategies", "tools", "cluster", "newer.gang")),
+    *(f"test-weekly-{name}" for name in ("shares", "strategies", "tools", "long", "cluster")),
+    "test-weekly-newer.gang",
 ]
 """The other parts repeat tests with other versions of the dependencies or of Kubernetes."""
 
