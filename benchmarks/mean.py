@@ -11,8 +11,15 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 
-from fedtrain.aggregation.reduce.sums import PIECE_BYTES, create_sum, fixed_point_exponent, to_fp32
+from fedtrain.aggregation.reduce.sums import create_sum, fixed_point_exponent, to_fp32
 from fedtrain.files.layout import Array
+
+PIECE_BYTES = 1 << 20
+"""Bytes of each update that are added at once, like `aggregation.round.PIECE` in fp32.
+
+With pieces of 1 MiB, accumulators stay in the processor's caches, and calls are long enough that
+threads seldom wait for the GIL. With pieces of 256 KiB, two threads sum bf16 at half the speed.
+"""
 
 
 def mean_of(

@@ -30,6 +30,10 @@ def spec_of(participants: int, **changes: Any) -> TrainingSpec:
     return TrainingSpec.model_validate(a_spec(participants, **changes))
 
 
+def count_pods(run: dry_run.DryRun) -> int:
+    return sum(counts.total() for counts in run.pods.values())
+
+
 @pytest.mark.release
 @pytest.mark.thorough
 @settings(max_examples=20, deadline=None)
@@ -75,13 +79,13 @@ def test_the_dry_run_matches_a_training_without_failures(
 def test_resident_pods_are_created_once_for_all_rounds() -> None:
     spec = spec_of(3, rounds=50, pods="Resident", evaluation={})
     play = dry_run.simulate(spec, "digits")
-    assert play.total == 3 + 2  # three participants' pods, the initial model's pod, and the hub
+    assert count_pods(play) == 3 + 2  # those of three participants, the initial model and the hub
     assert max(map(len, play.moments)) == 3 + 1
 
 
 def test_a_resident_pod_is_created_once_however_long_it_is_idle() -> None:
     spec = spec_of(6, rounds=30, pods="Resident", selection={"fraction": 0.2, "seed": 1})
-    assert dry_run.simulate(spec, "digits").total == 6 + 2
+    assert count_pods(dry_run.simulate(spec, "digits")) == 6 + 2
 
 
 def test_rounds_beyond_those_simulated_repeat_the_later_ones() -> None:

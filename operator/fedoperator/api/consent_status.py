@@ -296,3 +296,8 @@ class ConsentStatus(StatusModel):
     last entry, so that `fedtrain site log --verify` notices if the log's end is changed."""
 
     check: CheckReport | None = None
+
+    @property
+    def known_context(self) -> RequestContext:
+        """`context`, which is empty until the agent has written it."""
+        return self.context or RequestContext()

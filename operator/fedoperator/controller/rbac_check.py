@@ -26,22 +26,7 @@ REQUIRED: Sequence[Permission] = (
     ("", "events", "list create"),
     ("networking.k8s.io", "networkpolicies", "get create"),
 )
-"""Permissions in the trainings' namespaces: exactly what the operator uses and the chart grants."""
-
-GANG_PERMISSIONS: Sequence[Permission] = (("scheduling.k8s.io", "podgroups", "get create"),)
-"""Needed only for `scheduling.gang`; if one is missing, the training gets an event."""
-
-VOLCANO_PERMISSIONS: Sequence[Permission] = (("scheduling.volcano.sh", "podgroups", "delete"),)
-"""Needed only under Volcano; without it, a training that names a scheduler does not start."""
-
-QUEUE_PERMISSIONS: Sequence[Permission] = (("kueue.x-k8s.io", "workloads", "list"),)
-"""Needed only to quote Kueue; without them, a status cannot say why a Job waits in its queue."""
-
-SITE_PERMISSIONS: Sequence[Permission] = (("fedtrain.dev", "federatedsites", "list"),)
-"""Needed only by a private training with sites, which does not start without it."""
-
-IDENTITY_PERMISSIONS: Sequence[Permission] = (("fedtrain.dev", "federatedtrainings", "patch"),)
-"""Needed to recognize a restored training; without it, no new training starts."""
+"""Permissions in the trainings' namespaces, without which the operator is not ready."""
 
 LEASE_PERMISSIONS: Sequence[Permission] = (("coordination.k8s.io", "leases", "get create update"),)
 """The operator's permissions in the namespace of its lease."""

@@ -60,10 +60,6 @@ class DryRun:
     last_round: int
     is_complete: bool
 
-    @property
-    def total(self) -> int:
-        return sum(counts.total() for counts in self.pods.values())
-
 
 def simulate(
     spec: TrainingSpec, name: str, limit: int = LIMIT, defaults: PodDefaults = BUILT_IN

@@ -55,7 +55,7 @@ def apply(
     if choices.encoding is not None:
         spec = mapping.with_encoding(consent, spec, choices.encoding)
     if choices.live_loss is not None:
-        spec = specs.with_live_loss(consent, spec, choices.live_loss)
+        spec = spec.replace(live_loss=choices.live_loss or None)  # an older agent rejects false
     if choices.data is None or on_cluster:
         return spec
     return specs.with_data_folder(consent, spec, _resolve_directory("data", choices.data))

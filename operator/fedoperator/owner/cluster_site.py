@@ -98,7 +98,7 @@ class ClusterSite(Site):
     def store_roster(self, consent: Consent, text: str) -> None:
         path = self.server.core_path("secrets", _name_secret(consent))
         self.server.merge_patch(path, {"stringData": {ROSTER_FILE: text}})
-        if consent.status.context is not None and consent.status.context.can_keep_request:
+        if consent.status.known_context.can_keep_request:
             accepted = roster_terms.read_fingerprint(text.encode())
             self.update(consent.name, lambda latest: latest.spec.replace(accepted_roster=accepted))
 

@@ -8,14 +8,17 @@ from fedoperator.controller import rbac_check
 from tests.support.controller.harness import ControllerHarness
 
 NAMESPACED = list(rbac_check.REQUIRED)
+VOLCANO = ("scheduling.volcano.sh", "podgroups", "delete")
+IDENTITY = ("fedtrain.dev", "federatedtrainings", "patch")
 OPTIONAL = [
-    *rbac_check.GANG_PERMISSIONS,
-    *rbac_check.VOLCANO_PERMISSIONS,
-    *rbac_check.QUEUE_PERMISSIONS,
-    *rbac_check.SITE_PERMISSIONS,
-    *rbac_check.IDENTITY_PERMISSIONS,
+    ("scheduling.k8s.io", "podgroups", "get create"),  # for `scheduling.gang`
+    VOLCANO,
+    ("kueue.x-k8s.io", "workloads", "list"),  # to say why a Job waits in its queue
+    ("fedtrain.dev", "federatedsites", "list"),  # for a private training with sites
+    IDENTITY,  # to recognize a restored training; without it, no new training starts
 ]
-FOR_NEW_TRAININGS = [*NAMESPACED, *rbac_check.IDENTITY_PERMISSIONS]
+"""The operator is ready without these, because only some trainings need them."""
+FOR_NEW_TRAININGS = [*NAMESPACED, IDENTITY]
 LEASES = list(rbac_check.LEASE_PERMISSIONS)
 GATEWAY = [
     ("fedtrain.dev", "federatedsites", "list watch"),
@@ -32,7 +35,7 @@ AGENT = [
     ("", "events", "list"),
     ("", "persistentvolumeclaims", "get"),
     ("fedtrain.dev", "federatedallowlists", "get list watch"),
-    *rbac_check.VOLCANO_PERMISSIONS,
+    VOLCANO,
 ]
 
 

@@ -40,11 +40,8 @@ _output_lock = threading.Lock()
 
 
 def hash_file(path: Path) -> Any:
-    digest = hashlib.sha256()
     with path.open("rb") as file:
-        while chunk := file.read(CHUNK):
-            digest.update(chunk)
-    return digest
+        return hashlib.file_digest(file, "sha256")
 
 
 def has_ledger(root: Path) -> bool:

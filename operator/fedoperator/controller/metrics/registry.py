@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import prometheus_client
+from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import CollectorRegistry
 
 from fedoperator.api.activity import Activity
@@ -119,15 +120,11 @@ class OperatorMetrics:
 
     def render(self) -> bytes:
         """All metrics in the text format of Prometheus."""
-        return _render_registry(self._trainings) + _render_registry(self.registry)
+        return generate_latest(self._trainings) + generate_latest(self.registry)
 
     async def scrape(self) -> bytes:
         """The same text as from `render`, but a thread renders the metrics of trainings. Rendering
         ten thousand participants takes seconds, and the lease must be renewed meanwhile."""
-        return await asyncio.to_thread(_render_registry, self._trainings) + _render_registry(
+        return await asyncio.to_thread(generate_latest, self._trainings) + generate_latest(
             self.registry
         )
-
-
-def _render_registry(registry: CollectorRegistry) -> bytes:
-    return prometheus_client.generate_latest(registry)

@@ -13,7 +13,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from fedoperator.api.consent import ConsentSpec
-from fedoperator.api.consent_status import RequestContext
 from fedoperator.common.file_stamps import read_stamp
 from fedoperator.common.formatting import join_names, truncate
 from fedoperator.runtime import data_check
@@ -64,7 +63,7 @@ def inspect(consent: Consent, spec: ConsentSpec, *, is_preview: bool = False) ->
     A preview also checks the records if that is quick, and reads the files again only after a
     change at the top of the folder.
     """
-    context, command = consent.status.context or RequestContext(), RecipeCommand.parse(spec.allow)
+    context, command = consent.status.known_context, RecipeCommand.parse(spec.allow)
     if command is None or spec.allow is None:
         return None
     if not (given := spec.give.env.get(DATA_ENV)):

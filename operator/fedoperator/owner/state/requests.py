@@ -11,7 +11,6 @@ import pydantic
 from fedoperator.api.consent import DEFAULT_LEDGER, ConsentSpec
 from fedoperator.api.consent_permissions import Permissions
 from fedoperator.api.consent_settings import SiteSettings
-from fedoperator.api.consent_status import RequestContext
 from fedoperator.common import escape
 from fedoperator.common.formatting import truncate
 from fedoperator.owner import proposed_roster, summary
@@ -110,7 +109,7 @@ class Describer:
             is_refused=consent.is_refused,
             has_data=request_text.has_data(shown, spec, on_cluster=self.site.on_cluster),
             allow=spec.allow,
-            context=shown.status.context or RequestContext(),
+            context=shown.status.known_context,
             rows=[(label, escape.line(text)) for label, text in rows if label != "Expires"],
             is_recipe=RecipeCommand.parse(spec.allow) is not None,
             metrics=None
@@ -179,7 +178,7 @@ class Describer:
         found = data_files.inspect(consent, spec, is_preview=True)
         data, *fields = column_menus.add_menus(form.fields, command, found)
         if found is None or found.unmatched:
-            scripts = (consent.status.context or RequestContext()).scripts_folder
+            scripts = consent.status.known_context.scripts_folder
             starts = [Path(one) for one in (data.value, scripts, folder.root.parent) if one]
             participant = consent.name.partition(".")[2]
             choices = data_files.suggest_folders(command, starts, folder.root, participant)
@@ -198,7 +197,7 @@ class Describer:
         return Running(
             form=replace(form, fields=[one for one in form.fields if one.name not in unused]),
             allow=allow,
-            context=self.site.add_roster(consent, consent.spec).status.context or RequestContext(),
+            context=self.site.add_roster(consent, consent.spec).status.known_context,
             data=request_text.describe_data(consent, consent.spec, on_cluster=self.site.on_cluster),
             sent=summary.describe_sent(consent),
             round=None if activity is None else activity.round,
@@ -259,7 +258,7 @@ class Describer:
             # An agent that was killed cannot end its report.
             state="Stopped" if report.state == "Running" and wanted is None else report.state,
             when="" if entry is None else _describe_time(entry),
-            findings=[*rows, *findings.suggest_mapping(allow, report, details, on_page=True)],
+            findings=[*rows, *findings.suggest_mapping(allow, report, on_page=True)],
             message=escape.line(message[:1].upper() + message[1:]) if self.is_live else "",
             quotes=details,
         )

@@ -60,10 +60,10 @@ def render(page: Page, live: Live | None = None) -> str:
 """
 
 
-def render_message(title: str, message: str, live: Live | None = None) -> str:
+def render_message(title: str, message: str) -> str:
     """A page that only says what went wrong."""
     body = widgets.notice(widgets.prose(message), tone="bad")
-    return render(Page(title=title, header=element("h1", title), body=body), live)
+    return render(Page(title=title, header=element("h1", title), body=body))
 
 
 def _render_body(page: Page, live: Live | None, script: Raw) -> Raw:

@@ -25,11 +25,6 @@ def card(title: Cell, *inside: Cell, tone: Tone = "plain", key: str | None = Non
     return element("article", element("h3", title), *inside, class_=f"card {tone}", id=key)
 
 
-def grid(*cards: Cell) -> Raw:
-    """Cards side by side, as far as the screen allows."""
-    return element("div", *cards, class_="cards")
-
-
 def notice(*inside: Cell, tone: Tone = "info", key: str | None = None) -> Raw:
     return element("div", *inside, class_=f"notice {tone}", id=key)
 

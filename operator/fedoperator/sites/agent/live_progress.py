@@ -144,7 +144,7 @@ def _write_statuses(agent: Agent, activities: Mapping[str, SiteActivity], now: f
         if old == new:
             continue
         # A CRD that has dropped this flag would drop the activity too.
-        if consent.status.context is not None and consent.status.context.can_set_live_loss:
+        if consent.status.known_context.can_set_live_loss:
             written[name] = now
             with contextlib.suppress(errors.Conflict, errors.Gone):  # the owner has just changed it
                 agent.consents.update_status(name, activity=new)

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from fedoperator.protocol.listing import FOLDER_PREFIX, NEW_FOLDER, is_token
 from fedoperator.sites.gateway.site_records import advance_token
+from fedoperator.sites.records.restores import read_token
 from fedtrain.common.atomic import replace_file
 
 _MAX_FOLDERS = 32
@@ -32,8 +33,8 @@ class FolderTokens:
         try:
             if folder == NEW_FOLDER:
                 files = self._list_files(site)
-                return _read(files[-1]) if files else None
-            return _read(self._root / site / folder) if is_token(folder) else None
+                return read_token(files[-1]) if files else None
+            return read_token(self._root / site / folder) if is_token(folder) else None
         except OSError as error:
             self._warn(error)
             return None
@@ -43,7 +44,7 @@ class FolderTokens:
             return
         path = self._root / site / folder
         try:
-            old = _read(path)
+            old = read_token(path)
             new = advance_token(old, header)
             if new is None or new == old:
                 return
@@ -77,11 +78,3 @@ def _parse_folder(header: str) -> str:
         if word.startswith(FOLDER_PREFIX):
             return word.removeprefix(FOLDER_PREFIX)
     return ""
-
-
-def _read(path: Path) -> str | None:
-    try:
-        text = path.read_text(errors="replace").strip()
-    except FileNotFoundError:
-        return None
-    return text if is_token(text) else None

@@ -48,7 +48,7 @@ class Tokens:
 
     def identify(self) -> str:
         """The word by which a coordinator finds this folder's token in its later trainings."""
-        self._id = self._id or self._read_id()
+        self._id = self._id or read_token(self._root / _ID_FILE)
         return f"{FOLDER_PREFIX}{self._id or NEW_FOLDER}"
 
     def compare(self, token: str | None, folder_token: str | None = None) -> Loss | None:
@@ -94,15 +94,8 @@ class Tokens:
         latest = known[places[0] :][-_SENT_TOKENS:]
         return [known[place] for place in places if known[place] not in latest] + latest
 
-    def _read_id(self) -> str | None:
-        try:
-            text = (self._root / _ID_FILE).read_text(errors="replace").strip()
-        except FileNotFoundError:
-            return None
-        return text if is_token(text) else None
-
     def _store_id(self) -> None:
-        stored = self._read_id()
+        stored = read_token(self._root / _ID_FILE)
         own = self._id or stored or secrets.token_hex(16)
         if own != stored:
             replace_file(self._root / _ID_FILE, own, durable=True)
@@ -158,3 +151,12 @@ def _read_closed(root: Path) -> set[str]:
 def follows_other_folder(root: Path) -> bool:
     """Whether the site has had another folder, and its owner has answered nothing in this one."""
     return file_status.exists(root / _OTHER_FOLDER_FILE)
+
+
+def read_token(path: Path) -> str | None:
+    """The token in a file, or None if that is missing or damaged."""
+    try:
+        text = path.read_text(errors="replace").strip()
+    except FileNotFoundError:
+        return None
+    return text if is_token(text) else None

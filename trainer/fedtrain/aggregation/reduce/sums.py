@@ -30,13 +30,6 @@ GROUP = 16
 Partial sums reduce the relative rounding error at 256 participants from 3.6e-7 to 1.2e-7.
 """
 
-PIECE_BYTES = 1 << 20
-"""Bytes of each update that benchmarks add at once, like `aggregation.round.PIECE` in fp32.
-
-With pieces of 1 MiB, accumulators stay in the processor's caches, and calls are long enough that
-threads seldom wait for the GIL. With pieces of 256 KiB, two threads sum bf16 at half the speed.
-"""
-
 
 class Sum(Protocol):
     """The weighted sum of one piece of all updates. Each thread reuses one for all its pieces."""

@@ -3,11 +3,11 @@
 import contextlib
 import itertools
 import json
-import os
 from collections.abc import Callable, Collection, Iterator, Sequence
 from json.encoder import encode_basestring_ascii
 from pathlib import Path
 
+from fedtrain.recipes.data.cache import write_durably
 from fedtrain.recipes.data.record_types import Location
 
 _SUFFIX = ".places"
@@ -16,10 +16,8 @@ _SUFFIX = ".places"
 @contextlib.contextmanager
 def write_places(stem: Path) -> Iterator[Callable[[Location], object]]:
     """Yield a function that notes where the next record of the split `stem` is."""
-    with stem.with_suffix(_SUFFIX).open("w", encoding="ascii") as file:
-        yield lambda location: file.write(encode_basestring_ascii(str(location)) + "\n")
-        file.flush()
-        os.fsync(file.fileno())
+    with write_durably(stem.with_suffix(_SUFFIX)) as file:
+        yield lambda location: file.write(f"{encode_basestring_ascii(str(location))}\n".encode())
 
 
 def read_places(stems: Sequence[Path], indexes: Collection[int]) -> dict[int, str]:

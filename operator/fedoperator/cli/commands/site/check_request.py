@@ -101,7 +101,7 @@ def _format_report(
         lines += [*details, ""]
     if request.allow.budget is not None and any(topic == "Warning" for topic, _ in people):
         people.append(("", "To name the column that identifies a person, add --person COLUMN."))
-    people += findings.suggest_mapping(request.allow, report, details)
+    people += findings.suggest_mapping(request.allow, report)
     if people:  # next to the outcome, where a long example cannot push them off the screen
         lines += [*layout.format_rows(people), ""]
     if report.state != "Passed":

@@ -348,4 +348,4 @@ def _is_new_since_restore(consent: Consent, spec: ConsentSpec) -> bool:
     """After a restore, any training may be one whose refusal was lost."""
     confirmed = consent.spec.allow and consent.spec.allow.training
     is_new = spec.allow is not None and spec.allow.training != confirmed
-    return is_new and (consent.status.context or RequestContext()).restore is not None
+    return is_new and consent.status.known_context.restore is not None

@@ -43,7 +43,7 @@ def compare(
     if last is None or (old := last.spec.allow) is None or consent.status.asked is None:
         return None
     spec = spec or earlier.propose_spec(consent, last, datetime.now(UTC))
-    new, context = spec.allow, consent.status.context or RequestContext()
+    new, context = spec.allow, consent.status.known_context
     assert new is not None
     folder = Path(context.scripts_folder or ".")
     holders = earlier.find_key_holders(last), context.key_holders

@@ -52,7 +52,7 @@ def list_rows(
     consent: Consent, spec: ConsentSpec, *, on_cluster: bool = False, is_trial: bool = False
 ) -> list[Row]:
     """The rows of `describe_request`, before they are wrapped."""
-    allow, context = spec.allow, consent.status.context or RequestContext()
+    allow, context = spec.allow, consent.status.known_context
     assert allow is not None
     rows = [
         *(() if is_trial else Overview.of(consent, spec).list_rows()),
@@ -84,7 +84,7 @@ def list_rows(
 
 def describe_data(consent: Consent, spec: ConsentSpec, *, on_cluster: bool = False) -> str:
     """The data that the script gets under `spec`, and who has chosen it."""
-    give, context = spec.give, consent.status.context or RequestContext()
+    give, context = spec.give, consent.status.known_context
     theirs = None if spec.allow is None else spec.allow.env.get(DATA_ENV)
     kept = ", kept from an earlier training of this name" if is_inherited(consent, spec) else ""
     if on_cluster and give.data is None:
@@ -102,7 +102,7 @@ def describe_data(consent: Consent, spec: ConsentSpec, *, on_cluster: bool = Fal
 
 def find_data_folder(consent: Consent, spec: ConsentSpec) -> str | None:
     """Without Kubernetes, the folder that the script gets as its data, whoever has chosen it."""
-    context = consent.status.context or RequestContext()
+    context = consent.status.known_context
     theirs = {} if spec.allow is None else spec.allow.env
     return spec.give.env.get(DATA_ENV, theirs.get(DATA_ENV, context.data_folder))
 
@@ -349,7 +349,7 @@ def _describe_privacy(consent: Consent, allow: Permissions, give: SiteSettings) 
     if (budget := allow.budget) is None:
         yield "Privacy", "This training has no budget, so no epsilon bounds what it would reveal."
     else:
-        context = consent.status.context or RequestContext()
+        context = consent.status.known_context
         most = f"epsilon {budget.epsilon:.15g} for each person, at delta {budget.delta:.15g}"
         if allow.only_evaluates:
             yield "Privacy", "This training would add no epsilon."

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from fedoperator.api.consent_status import NO_ROSTER, RequestContext
+from fedoperator.api.consent_status import NO_ROSTER
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.runtime import roster_terms
@@ -81,7 +81,7 @@ class IdentityFolder:
 
 def with_roster(consent: Consent, text: bytes) -> Consent:
     """The consent with the facts from the site's roster file, which is empty if there is none."""
-    asked, context = consent.status.asked, consent.status.context or RequestContext()
+    asked, context = consent.status.asked, consent.status.known_context
     own = roster_terms.read_fingerprint(text)
     if asked is not None and own is not None and own == asked.roster:
         terms = roster_terms.read_terms(text, own)

@@ -39,7 +39,7 @@ def copy_context(consent: Consent) -> ShownRequest | None:
 
 def keep(consent: Consent) -> ShownRequest | None:
     """The value of spec.shown for an answer to the last request, if the agent follows it."""
-    context = consent.status.context or RequestContext()
+    context = consent.status.known_context
     return copy_context(consent) if context.can_keep_request else None
 
 
@@ -75,14 +75,14 @@ def check(spec: ConsentSpec, context: RequestContext) -> list[Blocker]:
 
 def follows_restore(consent: Consent) -> bool:
     """Whether the site has noticed a restore since the consent was last answered."""
-    restore, shown = (consent.status.context or RequestContext()).restore, consent.spec.shown
+    restore, shown = consent.status.known_context.restore, consent.spec.shown
     return restore is not None and (shown is None or shown.restore != restore)
 
 
 def list_warnings(consent: Consent) -> Iterator[str]:
     if follows_restore(consent):
         yield RESTORE_WARNING
-    context = consent.status.context or RequestContext()
+    context = consent.status.known_context
     if context.follows_other_folder:
         yield OTHER_FOLDER_WARNING
     if context.exceeds_limit:

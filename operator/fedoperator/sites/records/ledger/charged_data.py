@@ -32,7 +32,7 @@ def name_data(claim: str | None, folder: str | None, scripts: str | Path | None)
 def find_data(consent: Consent, spec: ConsentSpec) -> str | None:
     """The name of the data that `spec` gives to the consent's training."""
     claim = spec.give.data.claim_name if spec.give.data else None
-    scripts = (consent.status.context or RequestContext()).scripts_folder
+    scripts = consent.status.known_context.scripts_folder
     return name_data(claim, request_text.find_data_folder(consent, spec), scripts)
 
 
