@@ -2,6 +2,7 @@
 
 import pytest
 
+from fedoperator.resources.labels import NO_POLICY_LABEL
 from tests.support.chart.documents import CHART, find_pods, loaded
 from tests.support.chart.site_values import COORDINATOR, VALUES
 from tests.support.resources import clouds
@@ -16,6 +17,7 @@ PODS = {
     "here": Pod(HOME, TRAINING),
     "elsewhere": Pod("hospitals", TRAINING),
     "of the site": Pod(HOME, TRAINING | {"fedtrain.dev/site": "hospital-a"}),
+    "without policies": Pod(HOME, TRAINING | {NO_POLICY_LABEL: "true"}),
     "stranger": Pod(HOME, {"app": "web"}),
 }
 

@@ -3,6 +3,7 @@
 import pytest
 
 from fedoperator.resources import jobs, shared_objects
+from fedoperator.resources.labels import NO_POLICY_LABEL
 from fedtrain.contract import HUB_PORT, Role
 from tests.support.resources.network_policies import Pod, may_connect
 from tests.support.rounds.resident_simulator import a_resident_cluster
@@ -154,8 +155,10 @@ def test_the_sidecar_of_every_pod_can_be_given_its_control_plane():
 
 
 def test_policy_none_makes_none():
-    policies, _ = finished(network={"policy": "None"}, participants=OF_TWO_NODES)
+    policies, pods = finished(network={"policy": "None"}, participants=OF_TWO_NODES)
     assert policies == []
+    assert all(NO_POLICY_LABEL in pod.labels for pod in pods.values())
+    assert not any(NO_POLICY_LABEL in pod.labels for pod in finished()[1].values())
 
 
 def test_policies_come_before_the_first_pod_and_are_the_trainings_own():

@@ -100,8 +100,9 @@ spec:
     matchExpressions:
     - {key: fedtrain.dev/training, operator: Exists}
     - {key: fedtrain.dev/site, operator: DoesNotExist}  # A site decides for its own pods.
+    - {key: fedtrain.dev/no-network-policy, operator: DoesNotExist}
     {{- end }}
-  # Otherwise this policy would confine the trainings with `network.policy: None`.
+  # Otherwise this policy would confine pods that no other policy selects.
   enableDefaultDeny: {egress: false, ingress: false}
   egress:
   - toEntities: [host]
