@@ -12,6 +12,7 @@ from fedoperator.local import start_over
 from fedoperator.local.validation import validate_training
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.status import outlook
+from fedoperator.runtime.run_directory import RunDir
 from tests.support.rounds.simulator import a_cluster
 from tests.support.verdicts import a_model
 
@@ -133,6 +134,17 @@ def refusing(federation):
     text = script.read_text().replace("from fedtrain import rounds\n", WRONG_COLUMN)
     script.write_text(text.replace("args.part", "abs(args.part)"))
     return federation
+
+
+def test_starting_over_leaves_the_users_own_files(tmp_path):
+    own = ["base/config.json", "logs/export.log"]
+    moved = ["base/hub/config.json", "logs/tickets-train-1-north-1.log", "status.yaml"]
+    for name in (*own, *moved):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    start_over.set_aside(RunDir(tmp_path), "tickets")
+    files = {str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_file()}
+    assert files == {*own, *(f"earlier-1/{name}" for name in moved)}
 
 
 def list_logs(folder, participant):

@@ -16,8 +16,8 @@ from fedoperator.runtime.run_directory import RunDir
 from fedtrain.common import file_status
 
 _MOVED = (
-    *("exchange", "children", "rounds", "logs", "base", "base-folder.txt", "tracking"),
-    *("devices.json", "pauses.json", "status.yaml", "training.yaml"),
+    *("exchange", "children", "rounds", "base/hub", "base/copy-*", "base-folder.txt", "tracking"),
+    *("logs/tracking.log", "devices.json", "pauses.json", "status.yaml", "training.yaml"),
 )
 """The training's own files come last, so that a rerun finishes an interrupted move."""
 
@@ -40,13 +40,15 @@ def is_needed(document: dict[str, Any], old: Training) -> bool:
     return False
 
 
-def set_aside(folder: RunDir) -> Path:
-    """Move the training in the locked `folder` to a new subfolder, and return that."""
+def set_aside(folder: RunDir, name: str) -> Path:
+    """Move the training `name`, but no file of the user, to a new subfolder of locked `folder`."""
     candidates = (folder.root / f"earlier-{number}" for number in itertools.count(1))
     target = next(path for path in candidates if not file_status.lexists(path))
     target.mkdir()
-    for name in _MOVED:
-        if file_status.lexists(folder.root / name):
-            (folder.root / name).rename(target / name)
+    for pattern in (f"logs/{name}-*.log", *_MOVED):
+        for path in list(folder.root.glob(pattern)):
+            moved = target / path.relative_to(folder.root)
+            moved.parent.mkdir(exist_ok=True)
+            path.rename(moved)
     folder.create_subfolders()
     return target
