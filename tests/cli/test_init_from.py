@@ -103,10 +103,38 @@ def test_settings_columns_and_labels_carry_over_to_a_new_member(init):
     assert second["metadata"]["name"] == "tickets-2"
     first["spec"]["model"]["from"] = str(run.root)
     first["spec"]["recipe"]["labels"] = ["m", "x", "b"]
+    first["spec"]["evaluation"]["baselines"].remove("Alone")
     first["spec"]["participants"].append({"name": "d", "data": {"claimName": "d"}})
     assert second["spec"] | {"pods": None} == first["spec"] | {"pods": None}
     assert "New labels: 'b'\nNew participants: d\n" in printed
     assert prepare_run("2")[0].status.earlier.folder == str(run.root)
+
+
+@pytest.mark.parametrize("flags", [[], ["--labels=m,x,b"]])
+def test_a_label_is_forgotten_only_on_request(init, flags):
+    later = tickets(range(150))
+    init(write_table(later + tickets(range(150, 200), Queue="b")), *BY_BRANCH, "--out=first")
+    words = (write_table(later), *flags)
+    assert "--forget=b" in init(*words, "--from=first", "--out=second", code=1)
+    init(*words, "--from=first", "--forget=m", "--out=second", code=1)
+    assert not Path("second").exists()
+    init(*words, "--from=first", "--forget=B", "--out=second")
+    init(*words, "--from=second", "--out=third")  # That model has already lost the label.
+
+
+def test_a_label_that_never_had_a_record_cannot_be_forgotten(init):
+    init(write_table(tickets(range(150))), *BY_BRANCH, "--labels=m,x,b", "--out=first")
+    init("tickets.csv", "--from=first", "--out=second")
+    assert read_manifest("second")["spec"]["recipe"]["labels"] == ["m", "x", "b"]
+
+
+def test_without_alone_shared_noise_loses_the_settings_that_only_it_read(init):
+    flags = ("--prompt=Message", "--completion=Queue", "--person=who", "--epsilon=3")
+    init(write_table(tickets(range(300))), *flags, "--out=first")
+    init("tickets.csv", "--from=first", "--out=second")
+    first, second = read_manifest("first")["spec"], read_manifest("second")["spec"]
+    assert second["evaluation"]["baselines"] == ["Initial"]
+    assert first["recipe"].keys() - second["recipe"].keys() == {"epochs", "learningRate"}
 
 
 def test_the_namespace_and_the_labels_of_the_training_carry_over(init):
@@ -271,9 +299,10 @@ def test_a_word_that_the_user_has_mapped_is_no_new_label(init):
     init(write_table(tickets(range(90))), *COLUMNS, "--out=first")
     recipe = read_manifest("first")["spec"]["recipe"]
     edit_spec("first", recipe=recipe | {"data": recipe["data"] | {"labelMap": {"misc": "m"}}})
-    init(write_table(tickets(range(90), Queue="misc")), "--from=first", "--out=second")
+    later = tickets(range(90)) + tickets(range(90, 120), Queue="misc")
+    init(write_table(later), "--from=first", "--out=second")
     assert read_manifest("second")["spec"]["recipe"]["labels"] == ["m", "x"]
-    assert read_places("second", "train", "Queue").keys() == {"m"}
+    assert read_places("second", "train", "Queue").keys() == {"m", "x"}
 
 
 @pytest.mark.parametrize(
@@ -369,7 +398,8 @@ def test_a_retry_in_another_project_counts_what_the_first_attempt_has_spent(init
 @pytest.mark.promise
 def test_a_person_does_not_move_to_a_ledger_that_lacks_their_spending(init, private):
     renamed = [row | {"branch": row["branch"].replace("a", "new")} for row in tickets(range(600))]
-    printed = init(write_table(renamed), "--from=first", "--out=second")
+    assert "a no longer" in init(write_table(renamed), "--from=first", "--out=second", code=1)
+    printed = init("tickets.csv", "--from=first", "--ids=shared", "--out=second")
     assert "the privacy ledger of new lacks what a has spent" in printed
     lines = Path("second/data/new/train.jsonl").read_text().splitlines()
     assert lines

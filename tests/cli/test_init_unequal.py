@@ -40,6 +40,13 @@ def test_members_of_any_size_get_short_rounds(init, large, labeled, rounds):
     assert "add scratch" in Path("federation.yaml").read_text()
 
 
+def test_pooled_files_train_like_their_federation(init):
+    files = write_files(100, 40, labeled=True)
+    init(*files, "--participants=1")
+    spec = TrainingSpec.model_validate(read_spec())
+    assert (spec.rounds, spec.recipe.epochs, spec.recipe.learning_rate) == (20, 0.2, None)
+
+
 def test_random_shares_keep_few_rounds_at_a_constant_rate(init):
     init(write_files(110, 1, labeled=True)[0])
     spec = TrainingSpec.model_validate(read_spec())

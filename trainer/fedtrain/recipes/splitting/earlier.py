@@ -6,7 +6,7 @@ keeps the hashes of what they have trained on, with the participant, in `LEARNED
 
 import re
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -30,11 +30,13 @@ def name_words(text: str) -> str:
 class Identity:
     """The names by which a record is recognized: its text or images, and any person.
 
-    It has no label, which may have been corrected.
+    It has no label, which may have been corrected. With an `owner`, the person's ID means somebody
+    else at the other participants.
     """
 
     contents: Sequence[str]
     person: str | None
+    owner: str | None = None
 
     @property
     def keys(self) -> list[bytes]:
@@ -47,20 +49,29 @@ class Identity:
 
 
 class EarlierRecords:
-    """It is empty for a first project."""
+    """It is empty for a first project.
+
+    Attributes:
+        participants: Those that have trained.
+        reused: The pairs of a participant and another one that has trained on one of its IDs.
+    """
 
     def __init__(self) -> None:
         self._trained: dict[bytes, list[str]] = defaultdict(list)
-        self._tested: dict[bytes, str] = {}
+        self._tested: dict[bytes, list[str]] = defaultdict(list)
+        self.participants: set[str] = set()
+        self.reused: dict[tuple[str, str], None] = {}
 
     def add(self, record: Identity, participant: str, *, is_test: bool) -> None:
         if is_test:
-            self._tested.update(dict.fromkeys((record.whole, *record.keys), participant))
+            for key in (record.whole, *record.keys):
+                self._tested[key].append(participant)
         else:
             for key in record.keys:
                 self._add_trained(key, participant)
 
     def _add_trained(self, key: bytes, participant: str) -> None:
+        self.participants.add(participant)
         if participant not in self._trained[key]:
             self._trained[key].append(participant)
 
@@ -70,13 +81,18 @@ class EarlierRecords:
         The content counts even with a new person, since an export may give people new ids. But a
         person's test record stays one, although somebody else may have written the same.
         """
-        keys = record.keys
+        found = _look_up(self._trained, record)
         if record.person is not None and record.whole in self._tested:
-            keys = keys[:1]
-        return next((self._trained[key] for key in keys if key in self._trained), ())
+            found = found[:1]
+        return next(filter(None, found), ())
 
     def list_testers(self, record: Identity) -> Sequence[str]:
-        return [self._tested[key] for key in record.keys if key in self._tested]
+        return [names[-1] for names in _look_up(self._tested, record) if names]
+
+    def note_reuse(self, person: str, participant: str) -> None:
+        trainers = self._trained.get(hash_name(person), [])
+        if participant not in trainers:
+            self.reused.update(dict.fromkeys((participant, trainer) for trainer in trainers))
 
     def read_learned(self, data: Path) -> None:
         """Add what the predecessors of the project with this data have trained on."""
@@ -92,3 +108,11 @@ class EarlierRecords:
         with (data / LEARNED_FILE).open("x", encoding="ascii") as file:
             for key, participants in self._trained.items():
                 file.writelines(f"{key.hex()} {name}\n" for name in participants)
+
+
+def _look_up(participants: Mapping[bytes, list[str]], record: Identity) -> list[list[str]]:
+    """The participants that had each of the record's keys."""
+    found = [participants.get(key, []) for key in record.keys]
+    if record.owner is not None:
+        found[0] = [record.owner] if record.owner in found[0] else []
+    return found

@@ -2,17 +2,13 @@
 
 from collections.abc import Collection, Mapping, Sequence
 
-from fedtrain.recipes.splitting.discovery import SplitError
+from fedtrain.recipes.splitting.discovery import UndeclaredError
 
 _MOST_SHOWN = 8
 
 
-class UnsharedLabelsError(SplitError):
-    """Its flags list all labels, which says that they do differ."""
-
-
 def check_shared(by_file: Mapping[str, Collection[str]], labels: Sequence[str]) -> None:
-    """Raise UnsharedLabelsError unless common labels link all files that have any."""
+    """Raise UndeclaredError unless common labels link all files that have any."""
     groups = _group_files(by_file)
     if len(groups) < 2:
         return
@@ -28,7 +24,7 @@ def check_shared(by_file: Mapping[str, Collection[str]], labels: Sequence[str]) 
     )
     has_commas = any("," in label for label in labels)
     values = labels if has_commas else [",".join(labels)]
-    raise UnsharedLabelsError("\n".join(lines), [f"--labels={value}" for value in values])
+    raise UndeclaredError("\n".join(lines), [f"--labels={value}" for value in values])
 
 
 def _group_files(by_file: Mapping[str, Collection[str]]) -> list[list[str]]:

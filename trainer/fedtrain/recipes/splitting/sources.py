@@ -57,7 +57,7 @@ def _name_test(path: Path) -> str:
 
 def _pair_test_files(request: SplitRequest, notes: list[str]) -> SplitRequest:
     """Files that are neither members nor their pooled baseline have only common test files."""
-    if not request.splits_by_file and not (request.participants == 1 and len(request.files) > 1):
+    if not request.splits_by_file and not request.is_pooled:
         return request
     trained = [name for name in request.files if not _TEST_NAME.search(Path(name).name)]
     unflagged = [name for name in request.files if name not in trained]

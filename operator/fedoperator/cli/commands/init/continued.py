@@ -5,6 +5,7 @@ import copy
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS
 from fedoperator.cli.commands.init.earlier_project import EarlierProject
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import join_first
@@ -31,15 +32,22 @@ def check_members(
 
 
 def choose_tuning(options: argparse.Namespace, earlier: EarlierProject) -> dict[str, Any]:
-    """The earlier spec, changed by the flags for its length and its baselines."""
+    """The earlier spec, changed by the flags for its length.
+
+    It loses the baseline Alone, which would start from the shared model, and so would not show how
+    a participant does without the federation.
+    """
     spec: dict[str, Any] = copy.deepcopy(earlier.document["spec"])
     spec.pop("suspend", None)
     spec["rounds"] = options.rounds or earlier.spec.rounds
     recipe, evaluation = spec["recipe"], spec.get("evaluation", {})
     if "every" in evaluation:
         evaluation["every"] = min(evaluation["every"], spec["rounds"])
-    if options.no_alone and "Alone" in evaluation.get("baselines", ()):
+    if "Alone" in evaluation.get("baselines", ()):
         evaluation["baselines"].remove("Alone")
+        if earlier.spec.shares_noise and earlier.spec.fine_tune is None:
+            for name in LOCAL_SETTINGS:
+                recipe.pop(name, None)
     if options.steps:
         recipe.pop("epochs", None)
         recipe["steps"] = options.steps

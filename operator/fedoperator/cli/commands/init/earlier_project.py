@@ -33,7 +33,7 @@ from fedtrain.contract.splitting import (
     WrittenData,
 )
 
-_LAYOUT_FLAGS = ("header", "separator", "each", "plain_text")
+_LAYOUT_FLAGS = ("header", "separator", "each", "plain_text", "ids")
 _SPLITTING_FLAGS = ("split_by", "participants")
 
 
