@@ -13,7 +13,7 @@ import os
 from pathlib import Path
 
 from benchmarks import page
-from benchmarks.panel import classifier, free_text, language_model, results, ways
+from benchmarks.panel import classifier, encoders, free_text, language_model, results, ways
 from fedtrain.common import atomic
 
 RESULT_FILE = "result.json"
@@ -32,11 +32,15 @@ def measure_row(name: str, work: Path, options: argparse.Namespace) -> None:
     earlier = options.earlier and options.earlier.resolve()
     for way in options.way or (*ways.WAYS, *(ways.EARLIER_WAYS if earlier else ())):
         file = work / name / way / RESULT_FILE
-        if file.exists():
+        if file.exists() or (name in encoders.ROWS and way not in encoders.WAYS):
             continue
         given = (way, options.data, file.parent)
         if name == free_text.ROW:
             found = free_text.measure(*given, earlier=earlier)
+        elif name in encoders.ROWS:
+            found = encoders.measure(
+                encoders.ROWS[name], *given, draw=options.draw, earlier=earlier
+            )
         else:
             row = language_model.ROWS[name]
             found = language_model.measure(row, *given, draw=options.draw, earlier=earlier)
@@ -56,6 +60,7 @@ def format_saved(work: Path) -> list[str]:
     language_models = {name: read_ways(work / name) for name in language_model.ROWS}
     return [
         results.format_classifiers(classifiers),
+        results.format_encoders({name: read_ways(work / name) for name in encoders.ROWS}),
         results.format_language_models(language_models),
         results.format_free_text(read_ways(work / free_text.ROW)),
     ]
@@ -65,13 +70,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    rows = [*classifier.ROWS, *language_model.ROWS, free_text.ROW]
+    rows = [*classifier.ROWS, *encoders.ROWS, *language_model.ROWS, free_text.ROW]
     add = parser.add_argument
     add("--data", type=Path, required=True, metavar="FOLDER")
     add("--work", type=Path, required=True, metavar="FOLDER", help="keeps the runs and results")
     add("--row", action="append", choices=rows, help="may be repeated (default: all)")
     all_ways = (*ways.WAYS, *ways.EARLIER_WAYS)
-    add("--way", action="append", choices=all_ways, help="of a language model's row")
+    add("--way", action="append", choices=all_ways, help="of a row with unequal members")
     add("--earlier", type=Path, metavar="CHECKOUT", help="another version, to compare with")
     add("--draw", type=int, default=1, help="the seed that chooses the topics and the records")
     options = parser.parse_args()

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from benchmarks import page
-from benchmarks.panel import classifier, free_text, language_model, topics, ways
+from benchmarks.panel import classifier, encoders, free_text, language_model, topics, ways
 
 Result = Mapping[str, Any]
 _NOT_RUN = "not run"
@@ -37,6 +37,20 @@ def format_classifiers(results: Mapping[str, Result]) -> str:
         return table
     mean = statistics.fmean(leads)
     return f"{table}\n\nOn clean tables, the mean lead over scikit-learn is {mean:+.1f} points."
+
+
+def format_encoders(results: Mapping[str, Mapping[str, Result]]) -> str:
+    """`results` are by the row's name, and then by the way of training."""
+    lines = [["Own test records", "Records", *(_WAYS[way] for way in encoders.WAYS)]]
+    for name, found in results.items():
+        row = encoders.ROWS[name]
+        lines.append([f"**{row.title}** ({row.metric})", *[""] * (1 + len(encoders.WAYS))])
+        records = {member: n for one in found.values() for member, n in one["records"].items()}
+        for member, count in sorted(records.items()):
+            scores = {way: f"{one['scores'][member]:.2f}" for way, one in found.items()}
+            cells = (scores.get(way, _NOT_RUN) for way in encoders.WAYS)
+            lines.append([member.capitalize(), f"{count:,}", *cells])
+    return page.format_table(lines)
 
 
 def format_language_models(results: Mapping[str, Mapping[str, Result]]) -> str:

@@ -7,6 +7,7 @@
   github.com/IndoNLP/nusax.
 - `mts-dialog` (Ben Abacha et al. 2023, CC BY 4.0) is `Main-Dataset` of
   github.com/abachaa/MTS-Dialog.
+- `ncbi-disease` (Doğan et al. 2014) has the files that `benchmarks.labeling.ncbi` describes.
 
 The diagnoses need no folder, because the package simple-icd-10-cm has them.
 """

@@ -15,6 +15,11 @@ OWN_TOPICS: Mixes = {
     "middle": [0, 0, 8, 8, 24, 24, 0, 0],
     "small": [4, 4, 0, 0, 0, 0, 12, 12],
 }
+OVERLAPPING: Mixes = {
+    "large": [70] * 8 + [0] * 6,
+    "middle": [0] * 5 + [30] * 6 + [0] * 3,
+    "small": [0] * 9 + [12] * 5,
+}
 SAME_MIX: Mixes = {"large": [24] * 8, "middle": [6] * 8, "small": [3] * 8}
 EQUAL: Mixes = {"first": [12] * 8, "second": [12] * 8, "third": [12] * 8}
 THOUSANDS: Mixes = {
