@@ -19,8 +19,6 @@ from fedtrain.contract import splitting
 
 MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 SHARES = {"large": 0.6, "middle": 0.3, "small": 0.1}
-FIXED_RATE = 0.01
-"""What `init` wrote for every table until version 0.9.0."""
 INVERSE_PENALTIES = (1, 10, 100, 1000)
 
 
@@ -69,21 +67,13 @@ def measure(row: Row, data: Path, work: Path, draw: int) -> dict[str, Any]:
     accuracy = _train_and_test(manifest, table.test)
     seconds = count_seconds() - began
 
-    document = yaml.safe_load(manifest.read_text())
-    recipe = document["spec"]["recipe"]
-    rate = recipe.get("learningRate")
-    at_fixed_rate = accuracy
-    if rate not in (None, FIXED_RATE):
-        recipe["learningRate"] = FIXED_RATE
-        (work / "fixed-rate.yaml").write_text(yaml.safe_dump(document))
-        at_fixed_rate = _train_and_test(work / "fixed-rate.yaml", table.test)
+    recipe = yaml.safe_load(manifest.read_text())["spec"]["recipe"]
     learned = _read_training_records(work)
     return {
         "records": len(learned),
         "labels": len(recipe["labels"]),
-        "rate": rate,
+        "rate": recipe.get("learningRate"),
         "accuracy": accuracy,
-        "at_fixed_rate": at_fixed_rate,
         "regression": _score_regression(learned, table.test),
         "seconds": seconds,
     }

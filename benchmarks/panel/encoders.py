@@ -89,12 +89,7 @@ ROWS = {
         recipe=_UNFROZEN | {"batchSize": 16},
     ),
     "tagger": Row(
-        title="Tagger, two members",
-        write=partial(write_diseases, {"large": 640, "small": 64}),
-        metric="micro_f1",
-    ),
-    "tagger-three": Row(
-        title="Tagger, three members",
+        title="Tagger",
         write=partial(write_diseases, {"large": 480, "middle": 120, "small": 60}),
         metric="micro_f1",
     ),

@@ -21,14 +21,14 @@ _WAYS = {
 
 def format_classifiers(results: Mapping[str, Result]) -> str:
     """`results` are by the row's name."""
-    heading = ["Table", "Records", "Labels", "Rate", "`init`", "At 0.01", "scikit-learn", "CPU s"]
+    heading = ["Table", "Records", "Labels", "Rate", "`init`", "scikit-learn", "CPU s"]
     lines = [heading]
     leads = []
     for name, result in results.items():
         row = classifier.ROWS[name]
         title = row.title + ", noisy" * row.is_noisy
         sizes = [f"{result['records']:,}", str(result["labels"]), str(result["rate"] or "")]
-        scores = [f"{result[key]:.3f}" for key in ("accuracy", "at_fixed_rate", "regression")]
+        scores = [f"{result[key]:.3f}" for key in ("accuracy", "regression")]
         lines.append([title, *sizes, *scores, f"{result['seconds']:.0f}"])
         if not row.is_noisy and not row.flags:
             leads.append(100 * (result["accuracy"] - result["regression"]))

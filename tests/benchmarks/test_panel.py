@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.panel import classifier, language_model, tables, topics
+from benchmarks.panel import classifier, encoders, language_model, tables, topics
 from benchmarks.panel.tables import Record, Table
 from tests.support.init_command import _in_empty_folder, init, read_spec
 
@@ -17,7 +17,9 @@ TABLE = Table(
 )
 
 
-@pytest.mark.parametrize("mixes", [topics.OWN_TOPICS, topics.SAME_MIX, topics.THOUSANDS])
+@pytest.mark.parametrize(
+    "mixes", [topics.OWN_TOPICS, topics.OVERLAPPING, topics.SAME_MIX, topics.THOUSANDS]
+)
 def test_members_get_their_mixes_and_no_record_twice(mixes):
     deal = topics.deal_topics(TABLE, mixes, 1)
     for name, records in deal.members.items():
@@ -26,6 +28,20 @@ def test_members_get_their_mixes_and_no_record_twice(mixes):
     dealt = [record for records in deal.members.values() for record in records]
     assert len(set(dealt)) == len(dealt)
     assert {record.label for record in deal.test} == set(deal.topics)
+
+
+def test_only_the_small_tagger_has_cancer_and_nobody_shares_a_sentence(tmp_path):
+    cancer = "breast\tB-Disease\ncancer\tI-Disease\nor\tO\ngout\tB-Disease"
+    sentences = [f"{n}\tO\n{cancer if n % 2 else 'gout\tB-Disease'}" for n in range(40)]
+    (tmp_path / "ncbi-disease").mkdir()
+    for part in ("train", "test"):
+        (tmp_path / "ncbi-disease" / f"{part}.tsv").write_text("\n\n".join(sentences))
+    sizes = {"large": 8, "middle": 4, "small": 2}
+    encoders.write_diseases(sizes, tmp_path, tmp_path / "out", 1)
+    texts = [(tmp_path / "out" / f"{name}.conll").read_text().strip() for name in sizes]
+    assert len({one for text in texts for one in text.split("\n\n")}) == 14
+    assert [text.count("-Cancer") for text in texts] == [0, 0, 4]
+    assert [text.count("B-Disease") for text in texts] == [8, 4, 2]
 
 
 def test_a_member_is_scored_on_its_own_mix_and_on_what_it_lacks():

@@ -20,13 +20,13 @@ def write_table(labels, records=600, *, is_multi_label=False):
     return "cases.jsonl"
 
 
-@pytest.mark.parametrize(("labels", "rate"), [(3, 0.002), (40, 0.005), (77, 0.01), (100, 0.01)])
+@pytest.mark.parametrize(("labels", "rate"), [(3, 0.005), (56, 0.007), (77, 0.01), (100, 0.01)])
 def test_few_labels_get_a_low_rate(init, labels, rate):
-    init(write_table(labels))
+    init(write_table(labels), "--participants=1")
     assert read_spec()["recipe"]["learningRate"] == rate
 
 
-@pytest.mark.parametrize(("records", "rate"), [(1500, 0.004), (4000, 0.01)])
+@pytest.mark.parametrize(("records", "rate"), [(2600, 0.007), (4000, 0.01)])
 def test_many_records_get_a_higher_rate_however_few_the_labels(init, records, rate):
     init(write_table(3, records))
     assert read_spec()["recipe"]["learningRate"] == rate
@@ -38,13 +38,21 @@ def test_many_records_get_a_higher_rate_however_few_the_labels(init, records, ra
         ("--rounds=3", 0.01),
         ("--steps=2", 0.01),
         ("--epochs=5", 0.01),
-        ("--rounds=60", 0.002),
-        ("--epochs=300", 0.002),
+        ("--rounds=60", 0.005),
+        ("--epochs=300", 0.005),
     ],
 )
 def test_a_short_training_keeps_the_full_rate(init, flag, rate):
     init(write_table(3), flag)
     assert read_spec()["recipe"]["learningRate"] == rate
+
+
+def test_members_that_all_lack_a_label_keep_the_full_rate(init):
+    for name, labels in {"north": "ab", "south": "bc"}.items():
+        rows = (f"Case {n} of the {name},{labels[n % 2]}\n" for n in range(60))
+        Path(f"{name}.csv").write_text("text,label\n" + "".join(rows))
+    init("north.csv", "south.csv")
+    assert read_spec()["recipe"]["learningRate"] == 0.01
 
 
 def test_several_labels_for_a_record_keep_the_full_rate(init):
@@ -63,6 +71,16 @@ def test_a_later_budget_restores_the_full_rate_unless_init_never_writes_this_one
     flags = ["--url=https://fed.example.org", "--epsilon=3", "--one-record-per-person"]
     assert main.main(["site", "invite", "north", "south", *flags, "--to=federation.yaml"]) == 0
     assert manifest.load_valid("federation.yaml").training["spec"]["recipe"]["learningRate"] == rate
+
+
+@pytest.mark.parametrize("rehearsal", [[], ["--epsilon=3", "--one-record-per-person"]])
+def test_only_local_noise_gets_a_proximal_term(init, rehearsal):
+    init(write_table(3), *rehearsal)
+    assert read_spec().get("strategy") == ({"name": "FedAdam"} if rehearsal else None)
+    flags = ["--url=https://fed.example.org", "--epsilon=3", "--one-record-per-person"]
+    assert main.main(["site", "invite", "north", "south", *flags, "--to=federation.yaml"]) == 0
+    spec = manifest.load_valid("federation.yaml").training["spec"]
+    assert spec["strategy"] == {"name": "FedProx", "mu": 0.02}
 
 
 @pytest.mark.parametrize("is_multi_label", [False, True])

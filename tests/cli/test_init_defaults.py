@@ -122,7 +122,7 @@ def test_with_a_budget_no_metric_is_named_because_the_scores_stay_private(init):
 
 @pytest.mark.parametrize(
     ("flags", "every", "weight"),
-    [([], 3, "Samples"), (["--rounds=2"], 2, "Samples"), (["--epochs=5"], 3, "Balanced")],
+    [([], 3, "Roots"), (["--rounds=2"], 2, "Roots"), (["--epochs=5"], 3, "Balanced")],
 )
 def test_a_classifier_gets_a_curve_and_counts_size_once(init, flags, every, weight):
     init(write_records({"text": f"case {n}", "label": "AB"[n % 2]} for n in range(30)), *flags)

@@ -29,6 +29,11 @@ def test_a_slow_recipe_repeats_a_small_table_and_stops_early_on_a_large_one(reci
     assert count_seen(recipe, [10**4] * 2) == round(count_seen(recipe, [10**6] * 2)) < 10**4
 
 
+@pytest.mark.parametrize("records", [[20, 5], [480, 120, 60], [640, 64], [10**5, 60]])
+def test_a_tagger_counts_epochs_so_that_its_members_count_equally(records):
+    assert 0 < choose_tuning("TokenClassification", records, None)["recipe"]["epochs"] <= 1
+
+
 @pytest.mark.parametrize("rounds", [3, 4, 5, 8, 12, 31])
 def test_three_checked_models_remain(rounds):
     chosen = choose_check("SFT", [20, 50], rounds)

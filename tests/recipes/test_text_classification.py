@@ -23,6 +23,7 @@ from fedtrain.recipes.text_classification.features import FeatureExtractor
 from fedtrain.recipes.text_classification.frozen import FrozenTextClassification
 from fedtrain.recipes.text_classification.recipe import TextClassification
 from fedtrain.recipes.training.batches import pad_records
+from fedtrain.recipes.training.ordinary import OrdinaryLoop
 from fedtrain.recipes.training.own_records import OwnRecords
 from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.sealing.fixed_point import find_unsealable
@@ -184,6 +185,15 @@ def test_a_frozen_base_sees_each_record_once_and_only_the_head_is_sent(site):
     assert sizes.count(len(site.rows)) == 1
     assert site.update(second).size == 32 + 3 * 32 + 3
     assert site.update(second).any()
+
+
+def test_a_frozen_head_leaves_a_label_alone_that_it_never_confuses(tmp_path):
+    recipe = load_frozen(tmp_path)
+    head, loop = recipe.model.linear, OrdinaryLoop(ModelRunner(recipe))
+    head.bias.data = torch.tensor([0.0, 0.0, -12.0])
+    torch.nn.functional.cross_entropy(head.bias, torch.tensor(0)).backward()
+    loop.optimizer.step()
+    assert head.bias[0] > 500 * abs(head.bias[2] + 12)
 
 
 def load_frozen(folder, kind="bert", *, bf16=False):

@@ -14,6 +14,7 @@ from fedtrain.contract import BALANCED, Role, compute_weights
 from tests.support.rounds.simulator import a_cluster, a_training
 
 SFT = {"name": "SFT", "data": {"files": ["*.jsonl"], "holdOut": 0.1}}
+HEAD = {"name": "TextClassification", "labels": ["a", "b"], "freezeBase": True, "steps": 20}
 BASE = {"base": {"claimName": "base"}}
 BUDGET = {"budget": {"epsilon": 3, "delta": 1e-5}, "noise": "Local"}
 
@@ -146,7 +147,26 @@ def test_the_width_is_that_of_most_adapted_layers(tmp_path):
     ],
 )
 def test_members_of_a_few_dozen_records_count_equally_unless_told_otherwise(changes, weights):
-    cluster = start(**changes)
+    check_weights(start(**changes), weights)
+
+
+@pytest.mark.parametrize(
+    ("version", "changes", "weights"),
+    [
+        (contract.VERSION, {}, [1496, 800, 565]),
+        (contract.VERSION, {"weight": {"by": "Samples"}}, [224, 64, 32]),
+        ("0.11.0", {}, [224, 64, 32]),
+        (None, {}, [224, 64, 32]),
+    ],
+)
+def test_a_new_frozen_head_is_weighted_by_square_roots(version, changes, weights):
+    cluster = start(recipe=HEAD, adapters=None, **changes)
+    status = cluster.training.status.replace(started_with=version)
+    cluster.training = cluster.training.replace(status=status)
+    check_weights(cluster, weights)
+
+
+def check_weights(cluster, weights):
     for task, samples in zip(cluster.active_tasks(Role.TRAIN), (224, 64, 32), strict=True):
         cluster.succeed(task, samples=samples)
     (key,) = cluster.settle().active_tasks(Role.AGGREGATE)
@@ -161,6 +181,7 @@ def test_members_of_a_few_dozen_records_count_equally_unless_told_otherwise(chan
 def test_scripts_and_budgets_are_weighted_by_their_samples():
     assert a_training().spec.weighting == "Samples"
     assert a_training(recipe=SFT, model=BASE, privacy=BUDGET).spec.weighting == "Samples"
+    assert a_training(recipe=SFT | HEAD, model=BASE, privacy=BUDGET).spec.weighting == "Samples"
 
 
 @pytest.mark.parametrize("scale", [1, 100])

@@ -5160,8 +5160,8 @@ spec:
                     - Uniform
                     type: string
                     description: 'What an update is weighted by: the samples or tokens that the script
-                      reports, or Uniform. Default: Samples, which a recipe that counts epochs caps
-                      so that small participants count.'
+                      reports, or Uniform. Default: Samples, which a recipe caps, or takes the root
+                      of, so that small members count.'
                   max:
                     maximum: 9007199254740991
                     minimum: 1

@@ -5,11 +5,14 @@ is implemented in a module of `fedtrain.strategies`.
 """
 
 import bisect
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 BALANCED = "Balanced"
 """The default weights of a recipe that counts epochs. A manifest cannot name them."""
+ROOTS = "Roots"
+"""Those of a classifier or tagger that counts steps: the samples' square roots, in hundredths."""
 _ENOUGH_RECORDS = 32
 """With fewer, a participant hardly fills a round's steps, so its update is mostly noise."""
 
@@ -131,7 +134,9 @@ def strategy_info(name: str) -> StrategyInfo:
 
 
 def compute_weights(samples: Sequence[int], by: str, maximum: int | None) -> list[int]:
-    """The weights of a round's updates before normalization. `by` may also be `BALANCED`."""
+    """The weights of a round's updates before normalization. `by` may be `BALANCED` or `ROOTS`."""
+    if by == ROOTS:
+        return [math.isqrt(10_000 * count) for count in samples]
     if by == BALANCED:
         by, maximum = "Samples", _choose_cap(samples)
     return [compute_weight(count, by, maximum) for count in samples]

@@ -94,6 +94,9 @@ class FrozenTextClassification(TextClassification):
             message = "freezeBase does not work with adapters, fsdp or gradientCheckpointing"
             raise ContractError("BadParameter", f"{message}; remove one of them")
         self.check_stored_head()
+        if not self.context.is_private:
+            # Adam would scale up the tiny gradients of labels that a member lacks, and erase them.
+            self.adam_eps = 0.01
         if self.context.is_initial:
             check_head_is_kept(folder, settings.label_names, freezes_base=True)
         self._folder = folder

@@ -31,7 +31,7 @@ _SHORT_ROUND, _MOST_ROUNDS = 0.2, 20
 _HEAD_EVALUATION_EVERY = 3
 _HEAD_ROUNDS, _HEAD_STEPS = 30, 20
 FULL_HEAD_RATE = 0.01
-_LOWEST_HEAD_RATE = 0.002
+_LOWEST_HEAD_RATE = 0.005
 _HEAD_RATE_PER_LABEL = 1 / 8000
 _HEAD_RATE_PER_RECORD = 1 / 300_000
 
@@ -116,10 +116,8 @@ def choose_head_rate(labels: int, records: int) -> float:
 
 
 def is_lowered_head_rate(rate: object) -> bool:
-    """Whether `choose_head_rate` gives some table this rate instead of the full one."""
-    if not isinstance(rate, float):
-        return False
-    return _LOWEST_HEAD_RATE <= rate < FULL_HEAD_RATE and rate == round(rate, 3)
+    """Whether some project of `init` has this rate instead of the full one."""
+    return isinstance(rate, float) and 0.002 <= rate < FULL_HEAD_RATE and rate == round(rate, 3)
 
 
 def has_full_length(spec: Mapping[str, Any], records: Sequence[int]) -> bool:
@@ -152,36 +150,29 @@ def _tune_openly(info: RecipeInfo, records: Sequence[int]) -> dict[str, Any]:
 
 
 def _tune_head(records: Sequence[int]) -> dict[str, Any]:
-    """A small table needs as many steps as a large one, so a round counts steps, not epochs.
-
-    Adam scales up even the tiny gradients of labels that a participant lacks, which costs a small
-    table several points. FedProx's term outweighs those gradients.
-    """
+    """A small table needs as many steps as a large one, so a round counts steps, not epochs."""
     batch, fewest_epochs = 64, 5
     steps = max(_HEAD_STEPS, math.ceil(fewest_epochs * max(records) / (_HEAD_ROUNDS * batch)))
     recipe = {"freezeBase": True, "steps": steps, "batchSize": batch}
     return {
         "rounds": _HEAD_ROUNDS,
         "recipe": recipe | {"learningRate": FULL_HEAD_RATE, "schedule": "Linear"},
-        "strategy": {"name": "FedProx", "mu": 0.02},
     }
 
 
 def _tune_tagging(records: Sequence[int]) -> dict[str, Any]:
     """Three epochs on all weights, because a head alone finds few entities."""
-    recipe = _choose_length(records, batch=16, most_steps=20)
+    batch = 16
+    epochs = min(1, _choose_epochs(records, batch=batch, most_steps=20))
+    recipe: dict[str, Any] = {"epochs": _round_down(epochs, digits=3), "batchSize": batch}
     recipe |= {"learningRate": _TAGGER_RATE, "schedule": "Linear", "warmup": 0.1}
     return {"rounds": 12, "recipe": recipe}
 
 
 def _tune_generation(records: Sequence[int]) -> dict[str, Any]:
-    """One epoch of LoRA, a few on a small file, or a brief trial on a large one.
-
-    A round counts epochs, because with equal steps a small participant would repeat its records.
-    """
+    """One epoch of LoRA, a few on a small file, or a brief trial on a large one."""
     rounds, batch = _GENERATION_ROUNDS, 8
-    length = _choose_length(records, batch=batch, most_steps=10)
-    epochs = length.get("epochs") or length["steps"] * batch / max(1, statistics.mean(records))
+    epochs = _choose_epochs(records, batch=batch, most_steps=10)
     recipe = {"epochs": limit_epochs(epochs, rounds), "batchSize": batch}
     return {
         "rounds": rounds,
@@ -190,13 +181,17 @@ def _tune_generation(records: Sequence[int]) -> dict[str, Any]:
     }
 
 
-def _choose_length(records: Sequence[int], *, batch: int, most_steps: int) -> dict[str, Any]:
-    """A round of a quarter of an epoch, unless that is too short to learn or too long for a CPU."""
+def _choose_epochs(records: Sequence[int], *, batch: int, most_steps: int) -> float:
+    """A round of a quarter of an epoch, unless that is too short to learn or too long for a CPU.
+
+    With equal steps instead, a small participant would repeat its records, and count for less.
+    """
     epochs, fewest_steps = 0.25, 4
-    steps = epochs * statistics.mean(records) / batch
+    mean = max(1, statistics.mean(records))
+    steps = epochs * mean / batch
     if fewest_steps <= steps <= 1.25 * most_steps:  # A few more steps are worth a whole epoch.
-        return {"epochs": epochs, "batchSize": batch}
-    return {"steps": fewest_steps if steps < fewest_steps else most_steps, "batchSize": batch}
+        return epochs
+    return (fewest_steps if steps < fewest_steps else most_steps) * batch / mean
 
 
 def _tune_shared_noise(info: RecipeInfo) -> dict[str, Any]:
