@@ -126,3 +126,16 @@ def test_a_laptop_needs_no_trainer_beside_a_recipe(a_training):
 @pytest.mark.apiserver
 async def test_the_api_server_accepts_a_recipe_in_place_of_a_command(a_training, transport):
     assert await validation_parity.new_one(transport, "default")(a_training(**FULL)) is None
+
+
+@pytest.mark.parametrize(
+    ("name", "given", "has_budget", "kept"),
+    [
+        ("SFT", [], True, ["--shorten-prompts"]),
+        ("SFT", ["--shorten-prompts"], True, ["--shorten-prompts"]),
+        ("SFT", [], False, []),
+        ("TextClassification", [], True, []),
+    ],
+)
+def test_a_prediction_shortens_prompts_as_a_budget_did(name, given, has_budget, kept):
+    assert RecipeSettings.select(name, given, {}, has_budget=has_budget).arguments == kept

@@ -53,8 +53,8 @@ def test_a_plan_has_the_noise_that_a_participant_would_choose(federation, capsys
 
 
 def test_a_plan_refuses_numbers_that_a_participant_would_refuse(federation, capsys) -> None:
-    assert main.main(["plan", str(federation), "--patients", "20"]) == 1
-    assert capsys.readouterr().err.startswith("about 20 people are too few for a privacy budget")
+    assert main.main(["plan", str(federation), "--patients", "99"]) == 1
+    assert capsys.readouterr().err.startswith("99 people are too few for a privacy budget")
     document = yaml.safe_load(federation.read_text())
     del document["spec"]["privacy"]
     federation.write_text(yaml.safe_dump(document))

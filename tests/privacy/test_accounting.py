@@ -87,18 +87,18 @@ def test_a_plan_has_room_for_the_count_and_a_tenth_more_rounds():
     assert plan.noise < 1.03 * accounting.calibrate_noise(3, 1e-5, plan.rate, 32 * 55)
 
 
-def test_a_batch_of_a_third_of_the_patients_survives_a_count_that_is_too_low():
-    assert accounting.plan({"epsilon": 3, "delta": 1e-5, "rounds": 1}, 270, 100, 1).steps == 3
+@pytest.mark.parametrize(("count", "batch"), [(128, 64), (112, 56), (51, 25)])
+def test_the_mean_batch_is_at_most_half_of_the_count(count, batch):
+    plan = accounting.plan({"epsilon": 3, "delta": 1e-5, "rounds": 1}, count, 64, 5)
+    assert (plan.patients, plan.rate) == (count, batch / count)
+    assert plan.steps == math.ceil(5 * count / batch)
 
 
 @pytest.mark.parametrize(
     ("change", "sentence"),
     [
-        ({"patients": 99}, "99 people are too few for a privacy budget; a participant needs 100"),
-        (
-            {"batch": 1001},
-            "batch=1001 is out of range for about 2000 people; use a batch from 1 to 666",
-        ),
+        ({"patients": 49}, "49 people are too few for a privacy budget"),
+        ({"batch": 0}, "batch=0 must be 1 or more"),
         ({"epochs": math.inf}, "epochs=inf must be a positive number"),
         ({"epochs": math.nan}, "epochs=nan must be a positive number"),
         (

@@ -61,6 +61,30 @@ def test_describe_names_who_has_no_budget_left(cluster: SimulatedCluster) -> Non
     assert "Exhausted:   north (no longer invited)" in said
 
 
+def describe_spending(cluster: SimulatedCluster) -> str:
+    records = sorted(cluster.rounds.values(), key=lambda record: record.spec.round)
+    said = describe.summarize(cluster.training, records, "in lab", "digits", False)
+    (line,) = (line for line in said if line.startswith("Spent:"))
+    return line.removeprefix("Spent:").strip()
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("retries", [0, 3])
+def test_describe_says_that_a_failed_attempt_may_have_spent_something(retries: int) -> None:
+    cluster = with_a_budget(a_cluster(2, retries=retries), budget_attempts=9).in_round(1)
+    assert describe_spending(cluster) == "nothing reported"
+    cluster.fail(cluster.task("north"))
+    assert describe_spending(cluster.settle()) == "north may have spent something"
+
+
+def test_describe_allows_for_the_count_of_a_sites_probe() -> None:
+    members = [{"name": "north", "site": "north"}, {"name": "south", "scratch": {"claimName": "s"}}]
+    privacy = {"budget": {"epsilon": 3, "delta": 1e-5}}
+    cluster = a_cluster(members, quorum={"deadline": "1h"}, privacy=privacy)
+    cluster.settle().succeed_all().settle()
+    assert describe_spending(cluster) == "north may have spent something"
+
+
 def test_a_run_ends_with_the_reason_and_the_model(cluster: SimulatedCluster, tmp_path) -> None:
     first, model, _, hint = console.format_result(cluster.training, tmp_path).splitlines()
     assert first.startswith("Succeeded: stopped after round 2 of 9: one more round would take")

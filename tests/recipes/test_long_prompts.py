@@ -50,6 +50,11 @@ def test_the_cache_does_not_outlive_the_setting(read):
         read(LONG, shorten=False)
 
 
+def test_a_budget_shortens_a_prompt_instead_of_dropping_its_record(read):
+    private = read(LONG, SHORT, shorten=False, private=True, one_record_per_patient=True)
+    assert decode(private) == decode(read(LONG, SHORT))
+
+
 def test_a_long_answer_leaves_the_prompt_a_quarter(read):
     ((text, learned),) = decode(read(LONG | {"completion": "y" * 100}))
     assert text == f"Be brief.\nBeginxxx{GAP}xxxxend?\n{learned}"

@@ -15,6 +15,7 @@ from fedoperator.common.errors import FieldError
 from fedoperator.owner.cluster_site import ClusterSite
 from fedoperator.runtime import data_check
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
+from fedoperator.sites.records import new_data
 from fedoperator.sites.records.consent import specs
 from fedoperator.sites.records.consent.recipe_command import RecipeCommand
 from fedoperator.sites.records.storage import CLAIM
@@ -28,12 +29,12 @@ __all__ = ["lab", "site"]  # fixtures
 pytestmark = [pytest.mark.processes, pytest.mark.promise]
 
 
-def write(folder, *, blank=0, unknown=0):
-    """100 records, of which the first have no person, or a label that the training lacks."""
+def write(folder, *, blank=0, unknown=0, people=120):
+    """120 records, of which the first have no person, or a label that the training lacks."""
     rows = ["Message,Queue,customer_no"]
-    for number in range(100):
+    for number in range(120):
         label = "Karten" if number < unknown else ("cards", "loans")[number % 2]
-        rows.append(f"text {number},{label},{'' if number < blank else number + 1}")
+        rows.append(f"text {number},{label},{'' if number < blank else number % people + 1}")
     (write_tickets(folder) / "train.csv").write_text("\n".join(rows))
     return folder
 
@@ -50,7 +51,7 @@ def consent(site, monkeypatch):
 def test_a_terminal_checks_new_data_but_not_data_after_an_erasure(site, consent, tmp_path, capsys):
     data, before = write(tmp_path / "data", blank=70), site.consents.read(NAME).spec
     assert consent(f"--data={data}") == 1
-    assert "70 of 100 records are unusable" in capsys.readouterr().err
+    assert "70 of 120 records are unusable" in capsys.readouterr().err
     assert site.consents.read(NAME).spec == before, "the coordinator would see a refusal"
     assert consent(f"--data={write(data, blank=3)}") == 0
     assert not site.consents.check(a_ticket_recipe(), NOW).blockers
@@ -74,7 +75,7 @@ def test_a_changed_request_has_the_same_data_checked(site, consent, tmp_path, ca
     assert consent(f"--data={data}") == 0
     site.consents.check(a_ticket_recipe(), NOW)
     assert consent() == 1
-    assert "36 of 100 records are unusable" in capsys.readouterr().err
+    assert "36 of 120 records are unusable" in capsys.readouterr().err
 
 
 def test_a_trial_that_found_unusable_records_holds_back_those_settings(site, consent, tmp_path):
@@ -103,12 +104,12 @@ def test_the_agents_question_stays_open_after_unusable_data(site, tmp_path, monk
     monkeypatch.setattr("builtins.input", lambda _: f"y {write(tmp_path / 'data', blank=70)}")
     before = site.consents.read(NAME).spec
     site.consents.prompt(a_ticket_recipe())
-    assert "70 of 100 records are unusable" in capsys.readouterr().out
+    assert "70 of 120 records are unusable" in capsys.readouterr().out
     assert site.consents.read(NAME).spec == before
 
 
 def test_yes_reads_no_record(site, tmp_path, monkeypatch):
-    monkeypatch.setenv("DATA", str(write(tmp_path / "data", blank=100)))
+    monkeypatch.setenv("DATA", str(write(tmp_path / "data", blank=120)))
     monkeypatch.setattr(data_check, "run", lambda *_, **__: pytest.fail("the data was checked"))
     store = FileConsentStore(site.root / "consents", allow_all=True)
     assert not store.check(a_ticket_recipe(), NOW).blockers
@@ -120,7 +121,7 @@ def test_the_form_names_its_field_for_unknown_labels_and_follows_it(site, tmp_pa
     with pytest.raises(FieldError, match="Your words for the labels") as raised:
         page.press("allow", data=data, person="customer_no")
     assert "recipe." not in str(raised.value)
-    assert "Not ready: 36 of 100 records are unusable" in page.read()
+    assert "Not ready: 36 of 120 records are unusable" in page.read()
     with pytest.raises(FieldError, match="both the text and the label"):
         page.press("allow", column_text="Queue")
     page.server.keep_draft(page.find_form("allow") | {"column-text": "", "labels": "Karten=cards"})
@@ -168,6 +169,44 @@ def test_run_checks_each_participants_folder(tmp_path, capsys):
     assert not (tmp_path / "out/status.yaml").exists()
 
 
+def test_too_few_people_are_refused_before_they_are_counted(site, consent, tmp_path, capsys):
+    before = site.consents.read(NAME).spec
+    assert consent(f"--data={write(tmp_path / 'data', people=99)}") == 1
+    assert "99 people are too few" in capsys.readouterr().err
+    assert site.consents.read(NAME).spec == before
+    assert consent(f"--data={write(tmp_path / 'data', people=100)}") == 0
+
+
+def test_a_site_with_shared_noise_may_have_few_people(site, consent, tmp_path):
+    offer = a_ticket_recipe(shared_noise={"rate": 0.25}, roster="9" * 32)
+    site.consents.check(offer, NOW)
+    asked = site.consents.read(NAME)
+    spec = specs.allow_spec(asked, NOW)
+    give = spec.give.replace(env={"DATA": str(write(tmp_path / "data", people=20))})
+    assert spec.allow.shared_noise is not None
+    assert new_data.build_request(asked, spec.replace(give=give), "consent") is not None
+    assert new_data.check(asked, spec.replace(give=give), "consent") == ""
+
+
+@pytest.mark.parametrize(
+    ("people", "privacy", "cause"),
+    [
+        (99, {}, "99 people are too few"),
+        (120, {"budget": {"epsilon": 3, "delta": 0.009}}, "delta 0.009 is too large for 120"),
+    ],
+)
+def test_run_spends_no_count_on_people_whom_the_budget_does_not_suit(
+    tmp_path, capsys, people, privacy, cause
+):
+    write(tmp_path / "north", people=110)
+    write(tmp_path / "south", people=people)
+    assert run_training(tmp_path, privacy=a_spec()["privacy"] | privacy) == 1
+    said = capsys.readouterr().err
+    assert f"the data of south is unusable: {cause}" in said
+    assert "north" not in said
+    assert not (tmp_path / "out/status.yaml").exists()
+
+
 def test_run_resumes_after_an_erasure_but_not_on_a_file_that_it_cannot_decode(tmp_path, capsys):
     write(tmp_path / "north")
     write(tmp_path / "south")
@@ -181,7 +220,7 @@ def test_run_resumes_after_an_erasure_but_not_on_a_file_that_it_cannot_decode(tm
     capsys.readouterr()
     assert run_training(tmp_path) == 1
     said = capsys.readouterr().err
-    assert "south is unusable: train.csv, line 102: the text is not valid utf-8; save" in said
+    assert "south is unusable: train.csv, line 122: the text is not valid utf-8; save" in said
     assert "north" not in said
     assert (tmp_path / "out/status.yaml").read_text() == status
 
@@ -213,7 +252,7 @@ def test_on_a_cluster_a_pod_with_the_agents_image_reads_the_claim(site, lab, mon
     data, format_input = write(lab.create_claim("tickets"), blank=70), data_check.format_input
     mounted = b"/pvc/tickets", bytes(data)
     monkeypatch.setattr(data_check, "format_input", lambda one: format_input(one).replace(*mounted))
-    with pytest.raises(FieldError, match="70 of 100 records are unusable"):
+    with pytest.raises(FieldError, match="70 of 120 records are unusable"):
         cluster.check_data(asked, spec, "form")
     write(data, blank=3)
     assert cluster.check_data(asked, spec, "form") == ""

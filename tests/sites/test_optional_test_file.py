@@ -17,7 +17,7 @@ def folder(site, tmp_path):
     site.command("limit", 4)
     folder = write_tickets(tmp_path / "tickets")
     (folder / "test.csv").unlink()
-    rows = (f"text {n},{('cards', 'loans')[n % 2]},{n + 1}\n" for n in range(40))
+    rows = (f"text {n},{('cards', 'loans')[n % 2]},{n + 1}\n" for n in range(160))
     (folder / "train.csv").write_text("".join(["Message,Queue,customer_no\n", *rows]))
     return folder
 

@@ -3661,7 +3661,7 @@ spec:
                     type: boolean
                     description: Whether a record that exceeds maxLength loses the middle of its prompt,
                       instead of the end of its answer. The system prompt and the chat template stay
-                      whole.
+                      whole. With privacy.budget, this is always on.
                   maxNewTokens:
                     maximum: 65536
                     minimum: 1

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
+from fedoperator.api.privacy import Budget
 from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common import escape
@@ -38,12 +39,16 @@ def build_request(
     reader: Reader,
     *,
     private: bool = True,
+    local_noise: Budget | None = None,
     only_encodings: bool = False,
 ) -> str:
-    """The arguments of one check, as JSON."""
+    """The arguments of one check, as JSON. `local_noise` must suit the number of people."""
     recipe = {"recipe": command.name, "arguments": command.arguments}
     request = recipe | {"folder": str(folder), "private": private, "command": reader}
-    if only_encodings:  # Other requests may go to an agent's image, which refuses unknown keys.
+    # A request may go to an agent's image, which refuses unknown keys, unless it is for encodings.
+    if local_noise is not None:
+        request["private"] = {"delta": local_noise.delta}
+    if only_encodings:
         request["only_encodings"] = True
     return json.dumps(request)
 
@@ -87,6 +92,7 @@ def check_folders(
         only_encodings: Whether to refuse only the files that cannot be decoded.
     """
     requests = {}
+    local_noise = None if spec.shares_noise else spec.budget
     for party in spec.participants if spec.budget and not spec.only_evaluates else ():
         trainer = spec.trainer_for(party)
         if (command := RecipeCommand.parse(trainer)) is None:
@@ -99,7 +105,7 @@ def check_folders(
         else:
             continue
         requests[party.name] = build_request(
-            command, folder, "manifest", only_encodings=only_encodings
+            command, folder, "manifest", local_noise=local_noise, only_encodings=only_encodings
         )
     problems = []
     for name, verdict in zip(requests, run(*requests.values()) if requests else (), strict=True):

@@ -38,7 +38,7 @@ def test_allow_refuses_answers_that_the_files_contradict(site, page, tmp_path):
     with pytest.raises(FieldError, match="have the column customer_no"):
         page.press("allow", data=data, one_each="on")
     swapped = {"column_text": "Queue", "column_label": "Message"}
-    with pytest.raises(FieldError, match="1 of 1 records are unusable"):
+    with pytest.raises(FieldError, match="120 of 120 records are unusable"):
         page.press("allow", one_each="", person="customer_no", **swapped)
     assert site.consents.read(NAME).spec.allow is None
 

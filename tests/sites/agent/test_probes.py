@@ -125,14 +125,13 @@ def test_every_question_is_answered_from_one_count_and_no_step_runs(study, capsy
     tokens = (study.agent.out / "tokens").read_text()
     assert tokens, "a restore must not allow another count"
     for number in range(1, questions):
-        # The exact count would allow batches of up to 200, and another noisy one some other size.
         fits = number % 2 == 0
-        batch = count.patients // 2 + (1 - number // 2 if fits else (number + 1) // 2)
+        batch = 100 * number if fits else -number
         study.ask(batch)
         if fits:
             study.await_answer(True)
         else:
-            study.await_cause(f"batch={batch} is out of range")
+            study.await_cause(f"batch={batch} must be 1 or more")
     known = study.read_ledger()
     assert (known.counts, known.updates) == ((count,), ())
     assert not (study.data / "stepped").exists()
@@ -158,7 +157,7 @@ def test_data_that_cannot_be_read_costs_nothing_and_can_be_repaired(study):
 
 @pytest.mark.release
 def test_too_few_people_stay_too_few_after_a_restart(study):
-    study.join(40)
+    study.join(5)
     study.allow()
     study.await_cause("too few")
     counts = study.read_ledger().counts

@@ -77,6 +77,7 @@ def a_ticket_recipe(
 
 def write_tickets(folder: Path, header: str = "Message,Queue,customer_no") -> Path:
     folder.mkdir(exist_ok=True)
+    rows = "".join(f"My card is lost,cards,{17 + number}\n" for number in range(120))
     for name in ("train.csv", "test.csv"):
-        (folder / name).write_text(f"{header}\nMy card is lost,cards,17\n")
+        (folder / name).write_text(f"{header}\n{rows}")
     return folder

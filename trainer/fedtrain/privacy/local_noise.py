@@ -2,8 +2,8 @@
 
 With the clipped gradients g_i of the drawn people, and the mean number B of drawn people, the
 script's optimizer gets (Σ g_i + σ N(0, 1)) / B (Abadi and others 2016, "Deep learning with
-differential privacy", algorithm 1). The mean number B never depends on the data. With several
-ranks, rank 0 adds the noise to their sum.
+differential privacy", algorithm 1). B depends on the data only through the noisy count of people.
+With several ranks, rank 0 adds the noise to their sum.
 
 The script's optimizer only ever steps with noisy gradients. Its state, and the terms that hooks add
 in its step (FedProx), are therefore post-processing and cost no privacy.
@@ -18,7 +18,7 @@ from torch import Tensor
 from fedtrain import compat
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError
-from fedtrain.privacy.accounting import CLIP
+from fedtrain.privacy.accounting import CLIP, cap_batch
 from fedtrain.privacy.budget import AttemptBudget
 from fedtrain.privacy.dpsgd import mechanism, randomness
 from fedtrain.privacy.dpsgd.patients import Patients
@@ -43,6 +43,7 @@ class LocalSteps(PrivateSteps):
     def _use_sums(self, sums: list[Tensor]) -> None:
         """Add the noise to the sum of all ranks, and let the optimizer step."""
         self.check_state()
+        batch = cap_batch(self.line.batch, self.line.patients)
         for parameter, total in zip(self.trained, sums, strict=True):
             if self.ranks.world > 1:
                 dist.all_reduce(total)
@@ -50,7 +51,7 @@ class LocalSteps(PrivateSteps):
                 mechanism.add_noise(total, self.line.noise * CLIP, self._noise)
             if self.ranks.world > 1:
                 dist.broadcast(total, src=0)
-            parameter.grad = total.div_(self.line.batch).to(parameter.dtype)
+            parameter.grad = total.div_(batch).to(parameter.dtype)
         self._is_stepping = True
         try:
             self.optimizer.step()

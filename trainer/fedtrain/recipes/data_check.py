@@ -18,6 +18,7 @@ from typing import Any
 from fedtrain.common import installation
 from fedtrain.contract import find_facts
 from fedtrain.errors import DataError
+from fedtrain.privacy import accounting
 from fedtrain.recipes import catalog
 from fedtrain.recipes.data import DataOptions, Encoded, Encoder, Row, prepare_splits, remedies
 from fedtrain.recipes.data.decoding import choose_codec
@@ -55,18 +56,22 @@ def check(
     recipe: str,
     arguments: Sequence[str],
     folder: str,
-    private: bool,
+    private: bool | Mapping[str, float],
     command: remedies.Command,
     only_encodings: bool = False,
 ) -> dict[str, str]:
-    """Read all files of a recipe. Returns the `mistake` in them, or why they stay `unchecked`."""
+    """Read all files of a recipe. Returns the `mistake` in them, or why they stay `unchecked`.
+
+    Args:
+        private: Whether there is a budget. With local noise, it holds the budget's `delta`.
+    """
     settings = catalog.find_reader(recipe).settings_class.parse(arguments, {})
     names_people = "patient" in dict(settings.columns)
     options = DataOptions.from_settings(
         settings,
         # The owner may not have said yet who counts as one person.
         one_record_per_patient=settings.one_record_per_patient or not names_people,
-        private=private,
+        private=bool(private),
         for_owner=True,
         is_trial=True,
     )
@@ -76,12 +81,25 @@ def check(
             if only_encodings:
                 _check_encodings(Path(folder), options)
                 return {}
-            prepare_splits(Path(folder), options, encoder, Path(cache), log=lines.append, workers=1)
+            training, _ = prepare_splits(
+                Path(folder), options, encoder, Path(cache), log=lines.append, workers=1
+            )
+            if training is not None and isinstance(private, Mapping):
+                return _check_people(training.count_people() or 0, private["delta"])
     except DataError as error:
         if error.reason == "DataUnreadable" and _is_closed(Path(folder), options):
             return {"unchecked": str(error)}  # a task may run as another user
         unknown = (line for line in lines if find_facts(line).unknown_labels)
         return {"mistake": ". ".join([str(error), *unknown]).removesuffix(".")}
+    return {}
+
+
+def _check_people(people: int, delta: float) -> dict[str, str]:
+    """A task would refuse them only after it has paid for their noisy count."""
+    try:
+        accounting.check_patients(people, delta)
+    except ValueError as error:
+        return {"mistake": str(error)}
     return {}
 
 

@@ -3,6 +3,7 @@
 The labels are not among these settings, because the model's config has them.
 """
 
+import functools
 from collections.abc import Iterable, Mapping
 from typing import Any, Self
 
@@ -15,6 +16,7 @@ from fedtrain.contract import DOCUMENT_ROLE, RECIPE_OPTIONS, is_whole_length
 
 _OPTIONS = ("--column", *(one.name for one in RECIPE_OPTIONS.values() if one.is_exported))
 _PEOPLE = ("--column=patient=", f"--column={DOCUMENT_ROLE}=")
+_SHORTEN = RECIPE_OPTIONS["shortenPrompts"].name
 _PARAMETERS = ("maxLength", "quantization")
 
 
@@ -29,9 +31,18 @@ class RecipeSettings(StatusModel):
     """The only float is `WHOLE_LENGTH`, whose meaning depends on the model."""
 
     @classmethod
-    def select(cls, name: str, arguments: Iterable[str], parameters: Mapping[str, Any]) -> Self:
+    def select(
+        cls,
+        name: str,
+        arguments: Iterable[str],
+        parameters: Mapping[str, Any],
+        *,
+        has_budget: bool = False,
+    ) -> Self:
         """The settings of a task, whose `arguments` are each `--flag` or `--option=value`."""
-        kept = (word for word in arguments if word.partition("=")[0] in _OPTIONS)
+        kept = [word for word in arguments if word.partition("=")[0] in _OPTIONS]
+        if has_budget and name == "SFT" and _SHORTEN not in kept:
+            kept.append(_SHORTEN)  # A budget implies it, and a prediction has none.
         values = {key: parameters[key] for key in _PARAMETERS if key in parameters}
         return cls(
             name=name,
@@ -55,11 +66,12 @@ class RecipeSettings(StatusModel):
         if participant is not None and participant not in spec.by_name:
             raise UsageError(f"{participant} is not a participant of {training.name}")
         parameters = spec.fine_tune_parameters if adapted else spec.script_parameters
+        select = functools.partial(cls.select, recipe.name, has_budget=spec.budget is not None)
         first, *others = (
-            cls.select(recipe.name, recipe.build_arguments(one.recipe, lora=False), parameters)
+            select(recipe.build_arguments(one.recipe, lora=False), parameters)
             for one in spec.participants
             if participant in (None, one.name)
         )
         if all(other == first for other in others):
             return first
-        return cls.select(recipe.name, recipe.build_arguments(None, lora=False), parameters)
+        return select(recipe.build_arguments(None, lora=False), parameters)

@@ -36,7 +36,10 @@ def build_request(consent: Consent, spec: ConsentSpec, reader: Reader) -> str | 
         return None
     folder = data if claim is None else f"/{data}"  # where a temporary pod mounts a claim
     own = command.with_answers(spec.give)
-    return data_check.build_request(own, folder, reader, private=is_private)
+    local_noise = None if spec.allow.shared_noise else spec.allow.budget
+    return data_check.build_request(
+        own, folder, reader, private=is_private, local_noise=local_noise
+    )
 
 
 def hash_reading(consent: Consent, spec: ConsentSpec) -> str:

@@ -33,7 +33,8 @@ MIN_SHARE = 0.9
 much more noise than its spec suggests that the coordinator should decide."""
 
 MIN_PATIENTS = 100
-"""Fewest patients, by the noisy count, that a privacy budget needs."""
+"""Fewest patients that local noise needs. A task knows only a noisy count, for which it has already
+paid, so it accepts half as many."""
 
 COUNT_NOISE = 5
 """The patient count gets this many times the noise with which it would spend the whole budget. So
@@ -122,6 +123,28 @@ def add_retries(rounds: int) -> int:
     return -(-rounds * 11 // 10)
 
 
+def check_patients(patients: int, delta: float, *, is_noisy: bool = False) -> None:
+    """Raises ValueError if local noise does not suit so many patients. Only whoever holds the data
+    may learn the outcome for their exact number."""
+    people = f"about {patients} people" if is_noisy else f"{patients} people"
+    fewest = MIN_PATIENTS // 2 if is_noisy else MIN_PATIENTS
+    if patients < fewest:
+        raise ValueError(
+            f"{people} are too few for a privacy budget; with local noise, a participant needs "
+            f"{MIN_PATIENTS} or more to train on"
+        )
+    if delta * patients >= 1:
+        raise ValueError(
+            f"delta {delta:g} is too large for {people}; use a delta below "
+            f"{1 / (10 * patients):.1g}"
+        )
+
+
+def cap_batch(batch: int, patients: int) -> int:
+    """The mean number of patients in a step: `batch`, but at most half of their noisy count."""
+    return min(batch, patients // 2)
+
+
 def plan(
     budget: Mapping[str, Any],
     patients: int,
@@ -134,31 +157,19 @@ def plan(
     """Plan the noisy steps with which a participant stays within a training's privacy budget.
 
     budget: the training's {"epsilon", "delta", "rounds"}. patients: the noisy patient count; never
-    the exact one, which the result and the errors would reveal. batch: mean number of patients in a
-    step. epochs: how often a round draws each patient, in the mean. count: the noise in `patients`,
-    by default `count_noise`. steps: the steps of a round, in place of `epochs`. Raises ValueError
-    with a message that names the number to change.
+    the exact one, which the result and the errors would reveal. batch: see `cap_batch`. epochs: how
+    often a round draws each patient, in the mean. count: the noise in `patients`, by default
+    `count_noise`. steps: the steps of a round, in place of `epochs`. Raises ValueError with a
+    message that names the number to change.
     """
     rounds, patients = operator.index(budget["rounds"]), operator.index(patients)
     limit, delta = float(budget["epsilon"]), float(budget["delta"])
-    if patients < MIN_PATIENTS:
-        raise ValueError(
-            f"about {patients} people are too few for a privacy budget; a participant needs "
-            f"{MIN_PATIENTS} or more"
-        )
-    # The advice leaves room for the noise, with which the next training counts fewer patients.
-    if not 1 <= batch <= patients / 2:
-        raise ValueError(
-            f"batch={batch} is out of range for about {patients} people; use a batch from 1 to "
-            f"{patients // 3}, a third of the people"
-        )
+    check_patients(patients, delta, is_noisy=True)
+    if batch < 1:
+        raise ValueError(f"batch={batch} must be 1 or more")
     if not 0 < epochs < math.inf:
         raise ValueError(f"epochs={epochs} must be a positive number")
-    if delta * patients >= 1:
-        raise ValueError(
-            f"delta {delta:g} is too large for about {patients} people; use a delta below "
-            f"{1 / (10 * patients):.1g}"
-        )
+    batch = cap_batch(batch, patients)
     rate, steps = batch / patients, steps or math.ceil(epochs * patients / batch)
     planned = NoisePlan(noise=0, rate=rate, steps=steps, patients=patients, rounds=rounds)
     counted = (count or count_noise(limit, delta), 1.0, 1)

@@ -54,7 +54,9 @@ def add_task(
         entry = entry.replace(privacy=describe_budget(task.budget))
         if command := RecipeCommand.parse(offer.trainer):
             arguments = command.with_answers(given).arguments
-            settings = RecipeSettings.select(command.name, arguments, task.parameters)
+            settings = RecipeSettings.select(
+                command.name, arguments, task.parameters, has_budget=task.budget is not None
+            )
             entry = entry.replace(recipe=settings)
     if offer.base is not None:
         entry = entry.replace(base=base_cache.subpath(offer.base.digest))
