@@ -8,10 +8,10 @@ import pytest
 from fedoperator.sites.agent.outgoing_files import filter_metrics
 from fedoperator.sites.agent.unsent.leftovers import ON_SCRATCH
 from fedtrain.contract import (
+    GROUP_SIZE,
     LOCAL_ONLY_ENV,
     ONLY_ALONE_RIGHT,
     ONLY_SHARED_RIGHT,
-    PAIRED_METRICS,
     SCRATCH_ENV,
     Role,
     build_acknowledgement,
@@ -20,6 +20,7 @@ from fedtrain.contract import (
 from fedtrain.recipes.training.pairing import pair_answers
 from tests.support.participant.exchange import Exchange
 from tests.support.recipes.classifier import LABELS, ClassifierSite, make_rows
+from tests.support.recipes.sft import Site
 
 SHARED, ALONE = [True, True, True, False, False], [True, False, False, True, False]
 COUNTS = {ONLY_SHARED_RIGHT: 2, ONLY_ALONE_RIGHT: 1}
@@ -37,7 +38,7 @@ def pair(tmp_path, monkeypatch):
         task = replace(first, round=number, output=output_folder(role, "north", number, 1))
         if role is Role.PERSONALIZE:
             task = replace(task, role=role)
-        return pair_answers(replace(task, **changes), tests, right)
+        return pair_answers(replace(task, **changes), tests, right, range(len(right)))
 
     return call
 
@@ -82,7 +83,7 @@ def test_a_site_discards_the_answers_with_its_unsent_work(pair, tmp_path):
 @pytest.fixture
 def site(tmp_path, monkeypatch):
     site = ClassifierSite(tmp_path, monkeypatch)
-    site.write("test", make_rows(RECORDS, LABELS, seed=1))
+    site.write("test", make_rows(RECORDS - 5, LABELS, seed=1) + [("w90 w91", LABELS[:1])] * 5)
     site.begin("--freeze-base", "--one-record-per-patient")
     return site
 
@@ -97,6 +98,7 @@ def train_alone(site, attempt=1):
 def check_counts(alone, together):
     wins, losses = alone[ONLY_SHARED_RIGHT], alone[ONLY_ALONE_RIGHT]
     assert wins + losses > 0
+    assert alone[GROUP_SIZE] == together[GROUP_SIZE] >= (RECORDS - 5 + 5**2) / RECORDS
     assert wins - losses == round(RECORDS * (together["accuracy"] - alone["accuracy"]))
 
 
@@ -106,10 +108,10 @@ def test_a_classifier_reports_two_metrics_that_a_consent_can_keep_at_the_site(si
     site.run(task := site.exchange.evaluate(round=2))
     together, alone = site.exchange.receipt(task).metrics, train_alone(site)
     check_counts(alone.metrics, together)
-    assert alone.metrics.keys() - together.keys() == set(PAIRED_METRICS)
+    assert alone.metrics.keys() - together.keys() == COUNTS.keys()
     assert json.loads(filter_metrics(alone.to_json(), ["loss"]))["metrics"].keys() == {"loss"}
     site.write("test", make_rows(RECORDS, LABELS, seed=1)[::-1])
-    assert train_alone(site, attempt=2).metrics.keys() == together.keys()
+    assert not train_alone(site, attempt=2).metrics.keys() & COUNTS.keys()
 
 
 @pytest.mark.thorough
@@ -125,3 +127,30 @@ def test_with_a_budget_the_answers_are_paired_without_leaving_the_participant(si
     # `test_local_only.py` shows that no metric of such a task leaves.
     site.patch.setenv(LOCAL_ONLY_ENV, "1")
     check_counts(train_alone(site).metrics, json.loads(file.read_text())["metrics"])
+
+
+@pytest.mark.parametrize(
+    ("records", "words", "sizes"),
+    [
+        ("a5 b6 c7", [], None),
+        ("a5 b5 c7", [], [2, 1]),
+        ("a5 a6 c7", ["--column=patient=id"], [2, 1]),
+        ("a5 a5 a6 c7", ["--column=patient=id"], [3, 1]),
+        ("a5 a6 a7 b7 b8", ["--column=patient=id"], [2, 2, 1]),
+        ("a5 b5 c7", ["--one-record-per-patient"], [2, 1]),
+        ("a5 a6 a7 a8 a9", ["--column=patient=id", "--max-test-records=3"], [3]),
+        ("a5 b6 c7 d8 e9", ["--column=patient=id", "--max-test-records=3"], None),
+    ],
+)
+def test_the_scored_records_of_a_person_or_text_are_a_group(
+    tmp_path, monkeypatch, records, words, sizes
+):
+    """Each word of `records` is a person and a text."""
+    site = Site(tmp_path, monkeypatch)
+    rows = [{"id": who, "prompt": f"w{text}", "completion": "w6"} for who, text in records.split()]
+    for name in ("train", "test"):
+        (site.data / f"{name}.jsonl").write_text("\n".join(map(json.dumps, rows)))
+    site.begin(*words)
+    site.run(task := site.exchange.evaluate(round=0))
+    expected = sizes and pytest.approx(sum(size**2 for size in sizes) / sum(sizes))
+    assert site.exchange.receipt(task).metrics.get(GROUP_SIZE) == expected

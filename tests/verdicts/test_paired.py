@@ -11,7 +11,9 @@ from fedoperator.verdicts import gain
 from fedoperator.verdicts.gain import Verdict
 from fedoperator.verdicts.interval import compute_interval, compute_paired_interval
 from fedoperator.verdicts.measured import Measured
-from fedtrain.contract import ONLY_ALONE_RIGHT, ONLY_SHARED_RIGHT, Role, select_scores
+from fedtrain.contract import GROUP_SIZE, ONLY_ALONE_RIGHT, ONLY_SHARED_RIGHT, Role, select_scores
+from fedtrain.recipes.training.pairing import count_pairs
+from fedtrain.recipes.training.repeats import measure_groups
 from tests.support.rounds.simulator import a_cluster
 from tests.support.verdicts import scored
 
@@ -77,6 +79,58 @@ def test_only_the_records_on_which_the_models_differ_decide(wins, losses, verdic
     assert gain.judge(unpair(row)).verdict is Verdict.TOO_CLOSE
 
 
+BOTH, NEITHER, WIN, LOSS = (1, 1), (0, 0), (1, 0), (0, 1)
+
+
+def grouped(groups, *, is_paired: bool = True) -> Measured:
+    """The figures of a recipe, if each record of `groups` says who got it right."""
+    numbers = [number for number, group in enumerate(groups) for _ in group]
+    shared, alone = np.concatenate(groups).T
+    row = scored(len(numbers), together=int(shared.sum()), alone=int(alone.sum()))
+    pairs = count_pairs((shared - alone).tolist(), numbers) if is_paired else {}
+    return replace(row, alone={**row.alone, **pairs, **measure_groups(numbers)})
+
+
+@pytest.mark.parametrize("is_paired", [True, False])
+@pytest.mark.parametrize(("wins", "losses"), [(1, 0), (4, 0), (8, 0), (30, 2), (2, 30)])
+def test_copies_of_every_text_change_no_verdict(wins, losses, is_paired):
+    texts = [BOTH] * 30 + [NEITHER] * 9 + [WIN] * wins + [LOSS] * losses
+    once, often = (grouped([[one] * n for one in texts], is_paired=is_paired) for n in (1, 12))
+    assert gain.judge(often).verdict is gain.judge(once).verdict
+    assert np.ptp(gain.judge(often).interval) >= np.ptp(gain.judge(once).interval)
+    assert gain.judge(often).together == gain.judge(once).together
+
+
+@pytest.mark.parametrize("is_paired", [True, False])
+def test_one_repeated_text_decides_nothing(is_paired):
+    found = gain.judge(grouped([[BOTH]] * 30 + [[WIN] * 12], is_paired=is_paired))
+    assert (found.verdict, found.other, found.records) == (Verdict.TOO_CLOSE, 30 / 42, 42)
+
+
+def test_all_together_count_the_groups_of_each_participant():
+    north = grouped([[BOTH] * 5] * 10 + [[WIN] * 5] * 2, is_paired=False)
+    south = grouped([[BOTH]] * 30 + [[NEITHER]] * 10, is_paired=False)
+    size = 100**2 / (12 * 5**2 + 40)
+    overall = gain.judge_all({"north": north, "south": south}, None).overall
+    assert overall.interval == pytest.approx(compute_interval(0.9, size, 0.8, size))
+
+
+def test_a_repeated_text_on_which_the_models_agree_hides_no_paired_gain():
+    row = grouped([[BOTH]] * 80 + [[WIN]] * 8 + [[BOTH] * 500])
+    assert gain.judge(row).verdict is Verdict.GAINED
+
+
+@pytest.mark.parametrize("is_paired", [True, False])
+@pytest.mark.parametrize("sizes", [[1] * 200 + [10] * 10, [5] * 60, [10] * 30])
+def test_equal_models_rarely_differ_on_records_that_come_in_groups(sizes, is_paired):
+    chance, outcomes = np.random.default_rng(0), [BOTH, NEITHER, WIN, LOSS]
+    verdicts = []
+    for drawn in chance.choice(4, (300, len(sizes)), p=[0.78, 0.1, 0.06, 0.06]):
+        groups = [[outcomes[at]] * size for at, size in zip(drawn, sizes, strict=True)]
+        verdicts.append(gain.judge(grouped(groups, is_paired=is_paired)).verdict)
+    assert verdicts.count(Verdict.TOO_CLOSE) >= 0.95 * len(verdicts)
+
+
 def test_the_interval_is_that_of_bonett_and_price():
     assert compute_paired_interval(1, 7, 21) == pytest.approx((-0.508, -0.013), abs=1e-3)
     assert compute_paired_interval(3, 0, 3)[1] == 1
@@ -89,7 +143,6 @@ def test_the_interval_is_that_of_bonett_and_price():
         {"together": {"accuracy": 68 / 180}, "records": {"together": 180, "alone": 90}},
         {"alone": {"accuracy": 60 / 90, ONLY_SHARED_RIGHT: 8}},
         {"alone": {"accuracy": 60 / 90, ONLY_SHARED_RIGHT: 0, ONLY_ALONE_RIGHT: -8}},
-        {"alone": {"accuracy": 60 / 90, ONLY_SHARED_RIGHT: 108, ONLY_ALONE_RIGHT: 100}},
     ],
 )
 def test_counts_that_do_not_fit_the_scores_are_ignored(change):
@@ -135,7 +188,7 @@ def test_a_test_set_that_everybody_has_counts_once():
 @pytest.mark.parametrize("participants", [2, pytest.param(60, marks=pytest.mark.thorough)])
 def test_the_counts_reach_the_verdict_but_no_table_or_mean(participants):
     row = paired(90, both=60, wins=8, losses=0)
-    others = {f"a{number}": 0.5 for number in range(12)}
+    others = {f"a{number}": 0.5 for number in range(12)} | {GROUP_SIZE: 1.5}
     cluster = a_cluster(participants=participants, rounds=1, evaluation={"baselines": ["Alone"]})
     cluster.in_round(1)
     for role, metrics in ((Role.EVALUATE, row.together), (Role.ALONE, row.alone)):
@@ -149,3 +202,8 @@ def test_the_counts_reach_the_verdict_but_no_table_or_mean(participants):
     assert [one.verdict for one in gains.participants.values()] == [Verdict.GAINED] * participants
     assert ONLY_SHARED_RIGHT not in training.status.baselines.mean.alone
     assert ONLY_SHARED_RIGHT not in str(baselines_table.tabulate(training))
+    assert {one.group_size for one in gain.list_measured(training.status.baselines).values()} == {
+        1.5
+    }
+    assert GROUP_SIZE not in training.status.metrics | training.status.baselines.mean.together
+    assert GROUP_SIZE not in str(baselines_table.tabulate(training))

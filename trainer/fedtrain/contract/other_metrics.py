@@ -4,19 +4,28 @@ from collections.abc import Mapping
 
 from fedtrain.contract.memorization import MEMORIZATION_METRICS
 
-__all__ = ["ONLY_ALONE_RIGHT", "ONLY_SHARED_RIGHT", "PAIRED_METRICS", "select_scores"]
+__all__ = [
+    "GROUP_SIZE",
+    "INTERVAL_METRICS",
+    "ONLY_ALONE_RIGHT",
+    "ONLY_SHARED_RIGHT",
+    "select_scores",
+]
 
 
 ONLY_SHARED_RIGHT = "only_shared_right"
 """A metric of a recipe's baseline Alone: the number of test records that the last global model got
-right, as in `accuracy`, and the model trained alone did not."""
+right, as in `accuracy`, and the model trained alone did not. A group of records weighs more."""
 
 ONLY_ALONE_RIGHT = "only_alone_right"
 """The number of test records for which it is the other way around."""
 
-PAIRED_METRICS = (ONLY_SHARED_RIGHT, ONLY_ALONE_RIGHT)
+GROUP_SIZE = "test_records_per_group"
+"""How many test records share the person or the text of the average one, if that is above 1."""
 
-_NO_SCORES = frozenset((*MEMORIZATION_METRICS, *PAIRED_METRICS))
+INTERVAL_METRICS = (ONLY_SHARED_RIGHT, ONLY_ALONE_RIGHT, GROUP_SIZE)
+
+_NO_SCORES = frozenset((*MEMORIZATION_METRICS, *INTERVAL_METRICS))
 
 
 def select_scores[T](metrics: Mapping[str, T]) -> dict[str, T]:

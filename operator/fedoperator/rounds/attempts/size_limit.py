@@ -46,8 +46,8 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
         names = select_metrics(spec, contract.select_scores(names), limit)
         if role is Role.EVALUATE and not large:  # a check that lacks a figure counts as none
             names |= dict.fromkeys(contract.MEMORIZATION_METRICS)
-        if role is Role.ALONE and not large:
-            names |= dict.fromkeys(contract.PAIRED_METRICS)
+        if not large:
+            names |= dict.fromkeys(contract.INTERVAL_METRICS)
         update: dict[str, object] = {
             "reason": task.reason[:_REASON_LIMIT],
             "message": task.message[:text],

@@ -124,8 +124,8 @@ def _fill_column(
         if column == "initial":
             metrics = drop_ties(metrics)
         metrics = size_limit.select_metrics(spec, metrics, limit)
-        if column == "alone" and metrics:
-            metrics |= {n: value for n, value in reported.items() if n in contract.PAIRED_METRICS}
+        if metrics:
+            metrics |= {n: value for n, value in reported.items() if n in contract.INTERVAL_METRICS}
         records = {name: count for name, count in (row.records or {}).items() if name != column}
         count = count_records(task.samples, spec.weight.unit, is_recipe=spec.recipe is not None)
         if metrics and count:

@@ -21,10 +21,11 @@ SORTED_TOGETHER = 256
 
 @dataclass(frozen=True, slots=True)
 class Measurement:
-    """The metrics, and whether each record was `right`, which is empty without an accuracy."""
+    """The metrics, and whether each of the `records` was `right`, if there is an accuracy."""
 
     metrics: dict[str, Any]
     right: Sequence[bool] = ()
+    records: Records = ()
 
 
 def measure(runner: ModelRunner, records: Records) -> Measurement:
@@ -78,4 +79,4 @@ def _summarize(
     right = [False] * len(records)
     for rank, own in enumerate(by_rank):
         right[rank :: ranks.world] = own.right
-    return Measurement(metrics, right)
+    return Measurement(metrics, right, records)
