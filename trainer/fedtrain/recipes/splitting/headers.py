@@ -54,7 +54,7 @@ def inspect(
         own = catalog.choose_reader(settings)(
             DataOptions.from_settings(settings, for_owner=True), settings
         )
-        matches = {pattern: _match(Path(folder), pattern, own) for pattern in patterns}
+        matches = {one: _match(Path(folder), one, own, patterns) for one in patterns}
         names = list(dict.fromkeys(itertools.chain(*matches.values())))
         found |= {"files": names, "unmatched": [one for one in matches if not matches[one]]}
         reader = ContentReader(own)
@@ -67,10 +67,17 @@ def inspect(
     return found
 
 
-def _match(folder: Path, pattern: str, reader: Reader[Any, Any]) -> list[str]:
+def _match(
+    folder: Path, pattern: str, reader: Reader[Any, Any], others: Sequence[str]
+) -> list[str]:
     try:
         return files.find_files(
-            folder, [pattern], "the files", reader.layouts, skips_images=bool(reader.image_roles)
+            folder,
+            [pattern],
+            "the files",
+            reader.layouts,
+            skips_images=bool(reader.image_roles),
+            others=others,
         )
     except FedtrainError as error:
         if error.reason != "NoDataFiles":
