@@ -151,6 +151,23 @@ SCHEDULER_STEPS = [
 SPLIT_ORDERS = [("torch.utils.data.dataset", "", "randperm")]  # only `random_split` calls it
 
 
+def prefer_fork() -> None:
+    """On Linux, make pools and DataLoaders fork their workers, unless the script chooses `spawn`.
+
+    With Python's default, each worker would run the script's top level again, and would not wait
+    for the rank's checkpoint at a SIGTERM. That default cannot be told from a script's choice,
+    because a library's first lock, such as a progress bar's, fixes it.
+    """
+    import multiprocessing  # `Dataset.map` pickles this module, and could not with a lazy name.
+
+    if sys.platform == "linux":
+        # Only the default changes, because a script may call `set_start_method` only once.
+        default: Any = multiprocessing.context._default_context
+        default._default_context = multiprocessing.get_context("fork")
+        if multiprocessing.get_start_method(allow_none=True) == "forkserver":
+            multiprocessing.set_start_method(None, force=True)
+
+
 def observe_calls(functions: Iterable[tuple[str, str, str]], hook: Callable[..., Any]) -> None:
     """Call `hook(result, *args, **kwargs)` after each call of `functions`, from now on.
 
