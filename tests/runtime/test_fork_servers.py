@@ -1,8 +1,10 @@
 """A forked recipe task is like a new process, and shares no secret with another task."""
 
 import contextlib
+import fcntl
 import os
 import signal
+import termios
 import time
 
 import pytest
@@ -219,3 +221,29 @@ def test_a_signal_does_not_wait_for_the_imports(own_forks):
     until(own_forks.list_servers)
     task.launcher.terminate()
     assert "exit -15" in task.read_log()
+
+
+def test_a_server_on_which_a_launcher_gave_up_is_replaced(own_forks):
+    own_forks.start("report()", IN_SERVER=NO_IMPORTS).read_report()
+    os.kill(own_forks.list_servers()[0], signal.SIGSTOP)
+    task = own_forks.start("report()", IN_SERVER=NO_IMPORTS)
+    until(lambda: has_unread_request(own_forks))
+    task.launcher.terminate()
+    assert "exit -15" in task.read_log()
+    assert own_forks.start("report()", IN_SERVER=NO_IMPORTS).read_report()["is_fork"]
+    assert len(own_forks.list_servers()) == 2
+
+
+def has_unread_request(forks):
+    (server,) = forks.servers._servers.values()
+    return any(fcntl.ioctl(server.requests, termios.TIOCOUTQ, bytes(4)))
+
+
+def test_only_the_servers_that_were_used_last_stay_alive(own_forks):
+    for name in "abaca":
+        assert own_forks.start("report()", IN_SERVER=NO_IMPORTS, OWN=name).read_report()["is_fork"]
+    assert [os.path.exists(f"/proc/{pid}") for pid in own_forks.list_servers()] == [
+        True,
+        False,
+        True,
+    ]

@@ -25,11 +25,20 @@ class _Server:
     process: subprocess.Popen[bytes]
     requests: socket.socket
 
+    def kill(self) -> None:
+        self.requests.close()
+        self.process.kill()
+        self.process.wait()
+
 
 class ForkServers:
-    """Passes each launcher's request to its server, in a thread. It needs Linux."""
+    """Passes each launcher's request to its server, in a thread. It needs Linux.
 
-    def __init__(self, run_marker: str) -> None:
+    Each server holds the imports in memory, so only the `limit` that were used last stay alive.
+    """
+
+    def __init__(self, run_marker: str, limit: int) -> None:
+        self._limit = limit
         self._marker = f"{run_marker}/{_NAME}"
         self._servers: dict[bytes, _Server] = {}
         self._requests, self._launchers = socket.socketpair(type=socket.SOCK_SEQPACKET)
@@ -54,26 +63,32 @@ class ForkServers:
                 wanted, descriptors, _, _ = socket.recv_fds(self._requests, FORK_MESSAGE_BYTES, 4)
                 if not wanted:
                     break
+                if not descriptors:  # A launcher has given up, so its server may be frozen.
+                    if wanted in self._servers:
+                        self._servers[wanted].kill()
+                    continue
                 # If the server has failed, the launcher sees its connection close.
                 with contextlib.suppress(OSError):
                     socket.send_fds(self._find_server(wanted).requests, [b"\0"], descriptors)
                 for descriptor in descriptors:
                     os.close(descriptor)
         for server in self._servers.values():
-            server.requests.close()
-            server.process.kill()
-            server.process.wait()
+            server.kill()
 
     def _find_server(self, wanted: bytes) -> _Server:
         """Replace a server that was idle for too long or was killed, but not one that has failed,
         because each task would then wait for the imports twice."""
-        if (server := self._servers.get(wanted)) is not None:
-            code = server.process.poll()
-            if code is None or code > 0:
-                return server
+        server = self._servers.pop(wanted, None)
+        if server is not None and (code := server.process.poll()) is not None and code <= 0:
             server.requests.close()
-        self._servers[wanted] = self._start_server(wanted)
-        return self._servers[wanted]
+            server = None
+        if server is None:
+            alive = [one for one in self._servers.values() if one.process.poll() is None]
+            if len(alive) >= self._limit:
+                alive[0].kill()
+            server = self._start_server(wanted)
+        self._servers[wanted] = server
+        return server
 
     def _start_server(self, wanted: bytes) -> _Server:
         command = json.loads(wanted)

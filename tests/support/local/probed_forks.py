@@ -87,7 +87,7 @@ class Task:
 class ProbedForks:
     def __init__(self, folder: Path) -> None:
         self.folder, self.marker = folder, str(folder / "children")
-        self.servers = ForkServers(self.marker)
+        self.servers = ForkServers(self.marker, limit=2)
         (folder / "sitecustomize.py").write_text(_HOOKS)
         (folder / "servers").touch()
         self._count = 0

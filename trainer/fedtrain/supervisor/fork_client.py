@@ -80,6 +80,8 @@ def request_fork(
             message = json.dumps(server, sort_keys=True).encode()
             socket.send_fds(servers, [message], [theirs.fileno(), 0, 1, stderr])
         answer = _await_answer(ours, should_stop)
+        if not answer and should_stop():
+            servers.send(message)  # Without descriptors, it asks for the server to be replaced.
     except OSError:  # the server or `fedtrain run` has ended, or the environment is too large
         answer = b""
     if not answer:
