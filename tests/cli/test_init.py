@@ -58,7 +58,7 @@ def test_the_readme_continues_with_the_commands_that_its_init_suggests(init):
     write_table(tickets())
     printed = init(*shlex.split(split)[2:])
     assert f"{train}\n" in printed
-    assert predict.replace("new.csv > predictions.csv", "NEW_FILE") in printed
+    assert predict.replace("new.csv --out predictions.xlsx", "NEW_FILE") in printed
 
 
 def test_each_branch_becomes_a_participant_whose_folder_run_finds(init, monkeypatch):

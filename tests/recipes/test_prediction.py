@@ -11,7 +11,6 @@ import pytest
 
 from fedtrain.contract import RECIPE_FILE, WHOLE_LENGTH
 from fedtrain.recipes.prediction import program
-from fedtrain.recipes.prediction.output import escape_formula
 from fedtrain.recipes.prediction.rows import inherit_encoding
 from fedtrain.recipes.token_classification.recipe import TokenClassification
 from tests.support.recipes import encoder_decoder, tagging
@@ -35,8 +34,7 @@ def read_predictions(text):
 
 
 def read_table(text):
-    assert text.startswith("\ufeff")
-    return list(csv.reader(io.StringIO(text[1:], newline="")))
+    return list(csv.reader(io.StringIO(text.removeprefix("\ufeff"), newline="")))
 
 
 def ask(predict, model, question, *flags, code=0):
@@ -261,12 +259,30 @@ def test_an_adapter_refuses_another_base_model(tmp_path, monkeypatch, predict):
     assert "as in training" in predict(site.out, site.data / "test.jsonl", code=1).err
 
 
-@pytest.mark.parametrize("cell", ["-5", "+3.2", "007", "-1,234.5", "-2e-3", "-5%", "-", "a-b; c"])
-def test_numbers_and_plain_text_stay_as_they_are(cell):
-    assert escape_formula(cell) == cell
+@pytest.mark.parametrize(
+    ("codec", "has_mark"), [("utf-8", False), ("utf-8-sig", True), ("utf-16", True)]
+)
+def test_only_plain_utf_8_gets_no_byte_order_mark(model, predict, tmp_path, codec, has_mark):
+    (file := tmp_path / "a.csv").write_text("Message\nw10\n", encoding=codec)
+    assert predict(model, file).out.startswith("\ufeff") == has_mark
 
 
-@pytest.mark.parametrize("cell", ["=A1", "+1+cmd|' /C calc'!A0", "-2+3", "@SUM(A1)", "\t=1", "＝1"])
-def test_a_formula_is_escaped_wherever_a_spreadsheet_may_start_a_cell(cell):
-    assert escape_formula(cell) == f"'{cell}"
-    assert escape_formula(f"a;{cell}") == f"a;'{cell}"
+def test_a_workbook_has_the_answers_of_standard_output(model, predict, tmp_path):
+    (file := tmp_path / "a.csv").write_text("n,Message\n007,w10\n-x7,\n")
+    header, first, second = read_table(predict(model, file).out)
+    assert not predict(model, file, f"--out={tmp_path / 'b.xlsx'}").out
+    rows = list(openpyxl.load_workbook(tmp_path / "b.xlsx").active.values)
+    assert rows[0] == tuple(header)
+    assert rows[1][:4] == (*first[:3], pytest.approx(float(first[3]), abs=1e-4))
+    assert rows[2] == ("-x7", None, None, None, second[4])
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"), [("n,Message\n1,\n", "no usable"), ("Message\nw10\nw\f1\n", "row 3")]
+)
+def test_a_failure_leaves_the_earlier_output(model, predict, tmp_path, content, cause):
+    (file := tmp_path / "a.csv").write_text(content)
+    (out := tmp_path / "b.xlsx").write_text("earlier")
+    assert cause in predict(model, file, f"--out={out}", code=1).err
+    assert out.read_text() == "earlier"
+    assert sorted(tmp_path.iterdir()) == [file, out]

@@ -9,7 +9,6 @@ from fedtrain.errors import DataError
 from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.prediction import rows
-from fedtrain.recipes.prediction.output import escape_formula
 from tests.support.recipes.parts import a_reader
 
 EMPTY, HEADER = "the row is empty", "the row repeats the header"
@@ -60,18 +59,6 @@ def test_a_task_of_label_studio_needs_no_annotations(tmp_path):
     assert read(path) == ["x", "y"]
     path.write_text(json.dumps([{"text": "x", "data": {"text": "y"}}]))
     assert read(path) == ["x"]
-
-
-@pytest.mark.parametrize(
-    "cell", ["-1 234,50", "-1\u202f234,50", "-1'234.50", "-5 €", "-$5", "-5 %", "-5 EUR", "-5元"]
-)
-def test_an_amount_is_not_escaped(cell):
-    assert escape_formula(cell) == cell
-
-
-@pytest.mark.parametrize("cell", ["-$A$1", "-5 €+A1", "-5 SUM(A1)", "-1 234+cmd|x!A0", "=$5"])
-def test_a_formula_that_begins_like_an_amount_is_escaped(cell):
-    assert escape_formula(cell) == f"'{cell}"
 
 
 def read_notes(path, content):

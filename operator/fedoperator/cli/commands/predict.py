@@ -18,11 +18,12 @@ DESCRIPTION = """\
 Apply a model that a recipe has trained to the records of FILE, which may have any format that the
 recipe reads:
 
-  fedtrain predict out new.csv > routed.csv
+  fedtrain predict out new.csv --out routed.xlsx
 
 The output has the same rows and columns, followed by the prediction, a classifier's probability,
-and the reason if a row has no prediction. It is CSV for a table, and JSON Lines otherwise. If FILE
-has the true labels or answers, the scores are printed to standard error.
+and the reason if a row has no prediction. In .xlsx and .jsonl files every cell is exact, whereas a
+CSV gets an apostrophe before what a spreadsheet would run. If FILE has the true labels or answers,
+the scores are printed to standard error.
 
 If FILE is -, all of standard input is one question or text, and the output is only its answer:
 
@@ -31,7 +32,7 @@ If FILE is -, all of standard input is one question or text, and the output is o
 The columns, lengths and system prompt are those of the training. You need the options for them
 only if FILE differs, or if the export has no fedtrain-recipe.json."""
 
-_PASSED_ON = ("text", "label", "encoding", "system_prompt", "max_length", "max_new_tokens")
+_PASSED_ON = ("out", "text", "label", "encoding", "system_prompt", "max_length", "max_new_tokens")
 
 
 def add_parser(commands: parsing.Commands) -> None:
@@ -44,6 +45,13 @@ def add_parser(commands: parsing.Commands) -> None:
     add = parser.add_argument
     add("folder", metavar="MODEL", help="an export, or any DIR that `fedtrain export` takes")
     add("file", metavar="FILE", type=Path, help="records to predict for, or - for one question")
+    add(
+        "--out",
+        metavar="FILE",
+        type=Path,
+        help=".xlsx, .jsonl or .csv file to write (default: standard output, as CSV for a table "
+        "and as JSON Lines otherwise)",
+    )
     export.add_round_flag(parser)
     add("--text", metavar="COLUMN", help="column with the text or the prompt")
     add("--label", metavar="COLUMN", help="column with the true labels, spans or answer, if any")
@@ -120,6 +128,8 @@ def _parse_tokens(text: str) -> int:
 
 def run(options: argparse.Namespace) -> int:
     _check_input(options)
+    if options.out is not None:
+        _check_output(options.out, options)
     if missing := installation.describe_missing("predict", *installation.RECIPE_MODULES):
         raise UsageError(missing)
     needs_training = options.adapted is not None or options.round is not None
@@ -141,6 +151,17 @@ def _check_input(options: argparse.Namespace) -> None:
     elif not os.path.isfile(options.file):
         remedy = "name one, such as new.csv, or - to read a question from standard input"
         raise UsageError(f"{str(options.file)!r} is not a file; {remedy}")
+
+
+def _check_output(out: Path, options: argparse.Namespace) -> None:
+    if str(options.file) == "-" or options.shuffle_images:
+        raise UsageError("--out: a question and --shuffle-images give no rows; omit --out")
+    if out.suffix.lower() not in (".xlsx", ".jsonl", ".csv"):
+        raise UsageError(f"--out: {str(out)!r} has no known format; use .xlsx, .jsonl or .csv")
+    if not os.path.isdir(out.parent) or (os.path.exists(out) and not os.path.isfile(out)):
+        raise UsageError(f"--out: {str(out)!r} is not a file in an existing folder; name one")
+    if os.path.exists(out) and out.samefile(options.file):
+        raise UsageError(f"--out: {str(out)!r} is the input; name another file")
 
 
 def _is_export(folder: Path) -> bool:

@@ -1,47 +1,66 @@
 """Writes records as their file has them, with the predictions in further columns."""
 
+import contextlib
 import csv
 import functools
 import json
 import re
-import unicodedata
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import TextIO
 
+from fedtrain.common import atomic
+from fedtrain.log import log
 from fedtrain.recipes.data.columns import normalize_name
-from fedtrain.recipes.data.json_files import parse_json
+from fedtrain.recipes.data.json_files import list_members
 from fedtrain.recipes.data.parquet_excel import stringify
 from fedtrain.recipes.data.record_types import Record, WholeRow
+from fedtrain.recipes.prediction import workbook
 
-OWN_COLUMNS = ("prediction", "probability", "reason")
-
-_NUMBER = re.compile(
-    r"\s*+[-+] *+([.,]?[0-9][0-9.,'\u2019 \xa0\u2009\u202f]*+([eE][-+]?[0-9]+)?"
-    r"(%|[^\W\d_]{1,3}\.?)?)?\s*"  # a unit, such as EUR or kr.
+# A spreadsheet that expects another separator ignores the quotes, so a cell may start after any.
+_FORMULA_START = re.compile(
+    r'(?<![^;\t\r\n])(?=(?:[^\S\t\r\n]|")*+(?:([-+\uff0b\uff0d])|[=@\uff1d\uff20]))'
 )
-_FORMULA = re.compile(r"[\s\"]*[-+=@\uff0b\uff0d\uff1d\uff20]")
-# A spreadsheet that expects semicolons splits a cell at them, whatever the quotes say.
-_SEMICOLON = ";"
+# A name before a parenthesis, a program as in cmd|..., or another file as in 'a'!A1 or 'a'#A1
+_BEFORE_LAST_CALL = re.compile(r".*(?=[^\W\d][\W\d]*[(\uff08]|[|\uff5c]|![\w$']|'#)", re.DOTALL)
 _STRING_OR_BREAK = re.compile(r'"(?:[^"\\]|\\.)*+"|[\r\n]\s*', re.DOTALL)
 _CONTROL = re.compile(r"[\x00-\x1f]")
 
 _Key = tuple[str, int]
 """A column's name, and how many columns before it have the same."""
 
+type Write = Callable[[Record, Sequence[object]], None]
+"""Writes a record, and the values of the added columns."""
+
 
 class Layout:
     """The columns of a whole file, whose sheets or JSON records may each have their own."""
 
     def __init__(self, records: Iterable[Record]) -> None:
-        self.count, self.keys, self._taken = 0, dict[_Key, None](), set[str]()
+        self.count, self.keys = 0, dict[_Key, None]()
+        self.is_table = False
         for record in records:
             self.count += 1
-            if isinstance(record.whole, WholeRow):
-                self.keys.update(dict.fromkeys(_list_keys(record.whole)))
-            elif record.whole and isinstance(members := parse_json(record.whole), dict):
-                self._taken.update(name for name in members if name.startswith(OWN_COLUMNS))
-        self._taken.update(normalize_name(name) for name, _ in self.keys)
+            self.is_table |= isinstance(record.whole, WholeRow)
+            self.keys.update(dict.fromkeys(_read_cells(record)))
+        self._taken = {normalize_name(name) for name, _ in self.keys}
+
+    def list_cells(self, record: Record) -> list[str]:
+        cells = _read_cells(record)
+        return [_format_cell(cells.get(key)) for key in self.keys]
+
+    def name_members(self) -> dict[_Key, str]:
+        """A key of its own for each column, because a JSON object cannot repeat one."""
+        names, taken = {}, {name for name, _ in self.keys}
+        for name, repeats in self.keys:
+            own, number = name, 1
+            while repeats and own in taken:
+                number += 1
+                own = f"{name}_{number}"
+            taken.add(own)
+            names[name, repeats] = own
+        return names
 
     def choose_names(self, own: Sequence[str]) -> list[str]:
         """`own`, with the first number after each at which none is a name in the file."""
@@ -52,8 +71,18 @@ class Layout:
         return names
 
 
-def _list_keys(row: WholeRow) -> list[_Key]:
-    return _number_names((*row.names, *[""] * (len(row.cells) - len(row.names))))
+def _read_cells(record: Record) -> dict[_Key, object]:
+    row = record.whole
+    if isinstance(row, WholeRow):
+        keys = _number_names((*row.names, *[""] * (len(row.cells) - len(row.names))))
+        return dict.fromkeys(keys) | dict(zip(keys, row.cells, strict=False))
+    members = record.values if isinstance(record.values, Mapping) else {}
+    if row is not None:  # Lists and objects keep their spelling, as numbers do.
+        members = {
+            key: text if isinstance(value, list | dict) else value
+            for key, value, text in list_members(row)
+        }
+    return {(name, 0): value for name, value in members.items()}
 
 
 @functools.lru_cache(maxsize=16)
@@ -65,34 +94,80 @@ def _number_names(names: tuple[str, ...]) -> list[_Key]:
     return keys
 
 
+@contextlib.contextmanager
+def open_output(
+    out: TextIO | Path, layout: Layout, names: Sequence[str], *, has_mark: bool
+) -> Iterator[Write]:
+    """A file gets the format of its extension, and appears only if the block succeeds.
+
+    Args:
+        names: Those of the added columns.
+        has_mark: Whether a CSV begins with a byte order mark, without which Excel assumes the
+            system's code page.
+    """
+    header = [*(name for name, _ in layout.keys), *names]
+    with contextlib.ExitStack() as stack:
+        if isinstance(out, Path):
+            suffix, staged = out.suffix.lower(), stack.enter_context(_stage(out))
+            if suffix == ".xlsx":
+                append = stack.enter_context(workbook.open_sheet(staged))
+                append(header)
+                yield lambda record, added: append(
+                    [*layout.list_cells(record), *map(_keep_number, added)]
+                )
+                return
+            file: TextIO = stack.enter_context(
+                staged.open("w", encoding="utf-8", errors="backslashreplace", newline="")
+            )
+        else:
+            suffix, file = ".csv" if layout.is_table else ".jsonl", out
+        if suffix == ".jsonl":
+            yield JsonWriter(file, layout, names).write
+            return
+        file.write("\ufeff" if has_mark else "")
+        writer = CsvWriter(file, layout, header)
+        yield writer.write
+    if writer.escaped:
+        log(
+            f"cells that got an apostrophe, so that a spreadsheet cannot run them: "
+            f"{writer.escaped:,}; for exact cells, use --out with a .xlsx or .jsonl file"
+        )
+
+
+@contextlib.contextmanager
+def _stage(path: Path) -> Iterator[Path]:
+    path = path.resolve()
+    mode = path.stat().st_mode & 0o777 if path.exists() else 0o666
+    with atomic.stage_file(path, "", mode=mode) as staged:
+        yield staged
+        atomic.rename_over(staged, path)
+
+
 def escape_formula(cell: str) -> str:
-    """Put an apostrophe before what a spreadsheet would run as a formula, but not a number."""
-    return _SEMICOLON.join(
-        f"'{part}" if _FORMULA.match(part) and not _is_amount(part) else part
-        for part in cell.split(_SEMICOLON)
-    )
-
-
-def _is_amount(text: str) -> bool:
-    """Whether a text is a number with a sign, which may have a currency or a short unit."""
-    return bool(_NUMBER.fullmatch("".join(c for c in text if unicodedata.category(c) != "Sc")))
+    """Put an apostrophe before = and @, and before a + or - that a call follows in the cell."""
+    before_call = _BEFORE_LAST_CALL.match(cell)
+    last_call = before_call.end() if before_call else -1
+    return _FORMULA_START.sub(lambda at: "" if at[1] and at.start() > last_call else "'", cell)
 
 
 class CsvWriter:
-    def __init__(self, file: TextIO, layout: Layout, names: Sequence[str]) -> None:
-        self._keys, self._writer = list(layout.keys), csv.writer(file)
-        file.write("\ufeff")  # Without it, Excel assumes the system's code page.
-        self._writer.writerow(map(escape_formula, [*(name for name, _ in self._keys), *names]))
+    def __init__(self, file: TextIO, layout: Layout, header: Sequence[str]) -> None:
+        self._layout, self._writer = layout, csv.writer(file)
+        self.escaped = 0
+        self._write_row(header)
 
     def write(self, record: Record, added: Sequence[object]) -> None:
-        row, cells = record.whole, dict[_Key, object]()
-        if isinstance(row, WholeRow):
-            cells = dict(zip(_list_keys(row), row.cells, strict=False))
-        texts = [
-            *(_format_cell(cells.get(key)) for key in self._keys),
-            *map(format_prediction, added),
-        ]
-        self._writer.writerow(map(escape_formula, texts))
+        self._write_row([*self._layout.list_cells(record), *map(format_prediction, added)])
+
+    def _write_row(self, cells: Sequence[str]) -> None:
+        safe = [escape_formula(cell) for cell in cells]
+        self.escaped += sum(new != old for new, old in zip(safe, cells, strict=True))
+        self._writer.writerow(safe)
+
+
+def _keep_number(value: object) -> object:
+    """A probability stays a number, so that a spreadsheet can sort and filter by it."""
+    return value if isinstance(value, float) else format_prediction(value)
 
 
 def _format_cell(value: object) -> str:
@@ -111,14 +186,15 @@ def format_prediction(value: object) -> str:
 class JsonWriter:
     """Adds members to each record's own text, so that its keys and numbers keep their spelling."""
 
-    def __init__(self, file: TextIO, names: Sequence[str]) -> None:
+    def __init__(self, file: TextIO, layout: Layout, names: Sequence[str]) -> None:
         self._file, self._names = file, names
+        self._members = layout.name_members()
 
     def write(self, record: Record, added: Sequence[object]) -> None:
         if isinstance(record.whole, str):
             text = _STRING_OR_BREAK.sub(_keep_on_line, record.whole.lstrip("\ufeff"))
-        else:  # a CoNLL sentence, a text file, or a line that is not a JSON object
-            text = _dump(record.values if isinstance(record.values, Mapping) else {})
+        else:  # a row, a CoNLL sentence, a text file, or a line that is not a JSON object
+            text = _dump({self._members[key]: cell for key, cell in _read_cells(record).items()})
         start = text.removesuffix("}").rstrip()
         own = _dump(dict(zip(self._names, added, strict=True))).removeprefix("{")
         self._file.write(f"{start}{'' if start == '{' else ', '}{own}\n")
@@ -131,4 +207,4 @@ def _keep_on_line(found: re.Match[str]) -> str:
 
 
 def _dump(value: object) -> str:
-    return json.dumps(value, ensure_ascii=False, default=str)
+    return json.dumps(value, ensure_ascii=False, default=lambda other: str(stringify(other)))

@@ -26,9 +26,9 @@ from fedtrain.recipes.data.content_report import MAX_UNKNOWN_SHARE
 from fedtrain.recipes.data.counts import Counts
 from fedtrain.recipes.data.images import explain_to_owner
 from fedtrain.recipes.data.record_types import Location, MissingField, Record, UnusableRecord
-from fedtrain.recipes.prediction import question, rows, shuffling, unseen
+from fedtrain.recipes.prediction import question, rows, shuffling, unseen, workbook
 from fedtrain.recipes.prediction.models import load_recipe
-from fedtrain.recipes.prediction.output import CsvWriter, JsonWriter, Layout, format_prediction
+from fedtrain.recipes.prediction.output import Layout, format_prediction, open_output
 from fedtrain.recipes.prediction.predictor import Predictor
 from fedtrain.recipes.prediction.settings import read_settings
 from fedtrain.recipes.training.evaluation import SORTED_TOGETHER
@@ -46,6 +46,7 @@ def parse_flags(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("model", type=Path)
     parser.add_argument("file", type=lambda name: None if name == "-" else Path(name))
     parser.add_argument("--recipe-file", type=Path)
+    parser.add_argument("--out", type=Path)
     for name in ("--base", "--text", "--label", "--encoding", "--system-prompt", "--image-folder"):
         parser.add_argument(name)
     for name in ("--without-images", "--shuffle-images"):
@@ -57,7 +58,7 @@ def parse_flags(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Write the predictions to standard output, and return the exit code."""
+    """Write the predictions to --out or standard output, and return the exit code."""
     flags = parse_flags(arguments)
     logging.disable_progress_bar()  # type: ignore[no-untyped-call]
     logging.set_verbosity_error()  # type: ignore[no-untyped-call]
@@ -76,7 +77,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 answer_question(load_predictor(flags, Path(temporary)), text, out)
             else:
                 predictor = load_predictor(flags, Path(temporary))
-                predict_file(predictor, flags.file, out, shuffles=flags.shuffle_images)
+                predict_file(predictor, flags.file, flags.out or out, shuffles=flags.shuffle_images)
     except BrokenPipeError:
         raise
     except (FedtrainError, ValueError, OSError) as error:
@@ -130,7 +131,9 @@ def _avoid_onednn() -> Iterator[None]:
 
 @torch.no_grad()
 @_avoid_onednn()
-def predict_file(predictor: Predictor, path: Path, out: TextIO, *, shuffles: bool = False) -> None:
+def predict_file(
+    predictor: Predictor, path: Path, out: TextIO | Path, *, shuffles: bool = False
+) -> None:
     """Raises DataError if the file cannot be read, before any output, or has no usable record.
 
     Args:
@@ -151,27 +154,33 @@ def predict_file(predictor: Predictor, path: Path, out: TextIO, *, shuffles: boo
     for note in notes[:_MAX_NOTES]:
         log(note)
     if shuffles:
+        assert not isinstance(out, Path), "the command refuses --out with --shuffle-images"
         shuffling.compare_scores(predictor, path, layout.count, out)
         return
-    writer = CsvWriter(out, layout, names) if layout.keys else JsonWriter(out, names)
+    if isinstance(out, Path) and out.suffix.lower() == ".xlsx":  # before the slow part
+        for number, record in enumerate(rows.read_rows(path, reader, columns, []), 2):
+            workbook.check_row(number, layout.list_cells(record))
+    has_mark = not rows.is_plain_utf8(path, reader.options.encoding)
     case_reader = _CaseReader(predictor, columns, path.name)
     records = rows.read_rows(path, reader, columns, [])
-    for chunk in rows.take_chunks(records, layout.count, SORTED_TOGETHER):
-        cases = [case_reader.read(record) for record in chunk]
-        results = predictor.predict([case for case in cases if isinstance(case, Case)])
-        for record, case in zip(chunk, cases, strict=True):
-            if isinstance(case, Case):
-                writer.write(record, [*next(results), None])
-            else:
-                where = "" if record.whole else f"{record.location}: "
-                writer.write(record, [*(None for _ in own[1:]), where + explain_to_owner(case)])
-        out.flush()
-    counts = case_reader.counts
-    log(f"{counts.source}: predicted {counts.used:,} of {_count(counts.read, 'record')}")
-    for line in case_reader.list_notes(reader.options.max_length):
-        log(line)
-    if not counts.used:
-        raise DataError("NoSamples", f"{path.name} has no usable record")
+    with open_output(out, layout, names, has_mark=has_mark) as write:
+        for chunk in rows.take_chunks(records, layout.count, SORTED_TOGETHER):
+            cases = [case_reader.read(record) for record in chunk]
+            results = predictor.predict([case for case in cases if isinstance(case, Case)])
+            for record, case in zip(chunk, cases, strict=True):
+                if isinstance(case, Case):
+                    write(record, [*next(results), None])
+                else:
+                    where = "" if record.whole else f"{record.location}: "
+                    write(record, [*(None for _ in own[1:]), where + explain_to_owner(case)])
+            if not isinstance(out, Path):
+                out.flush()
+        counts = case_reader.counts
+        log(f"{counts.source}: predicted {counts.used:,} of {_count(counts.read, 'record')}")
+        for line in case_reader.list_notes(reader.options.max_length):
+            log(line)
+        if not counts.used:
+            raise DataError("NoSamples", f"{path.name} has no usable record")
 
 
 @torch.no_grad()
