@@ -32,7 +32,7 @@ def weights():
 def train(tmp_path, monkeypatch):
     """Runs a training of one round, and returns the folder of its model."""
 
-    def run(name, source=None, epsilon=None):
+    def run(name, source=None, epsilon=None, member="north"):
         training, model = Training(tmp_path / name, monkeypatch), weights()
         root = training.exchange.root
         if source is None:
@@ -42,7 +42,7 @@ def train(tmp_path, monkeypatch):
             task = ImportTask(**about, source=str(source), output="global/0/1")
             digest = import_model(task, root).result["digest"]
             training.exchange.model = ModelRef(path="global/0/1", digest=digest)
-        update = training.train("north", model, lambda: np.add(model["w"], 1, out=model["w"]))
+        update = training.train(member, model, lambda: np.add(model["w"], 1, out=model["w"]))
         budget = None
         if epsilon is not None:  # the aggregator knows of the noise only through the receipt
             budget, file = {"epsilon": epsilon, "delta": 1e-5, "rounds": 1}, update / "receipt.json"
@@ -64,7 +64,7 @@ def read_card(out):
     lines = (out / "README.md").read_text().splitlines()
     rows = [line[2:-2].split(" | ") for line in lines if line.startswith("| ")]
     own = {row[0]: row[1] for row in rows if len(row) == 2}
-    return own, [row[-1] for row in rows if len(row) == 4][1:]
+    return own, [row[-1] for row in rows if len(row) == 5][1:]
 
 
 def as_released(folder):
@@ -95,6 +95,25 @@ def test_a_card_lists_every_earlier_training(train, tmp_path, pass_on):
     assert "every participant ran fedtrain 0.4.0 or later" in stated
     assert earlier == ["none", stated.replace("epsilon 3", "epsilon 8")]
     assert "| second | 1 |" in (tmp_path / "3/README.md").read_text()
+
+
+@pytest.mark.parametrize("pass_on", SOURCES.values(), ids=SOURCES)
+def test_a_card_names_the_participants_who_have_left(train, tmp_path, pass_on):
+    second = train("second", pass_on(train("first", member="lakeside"), tmp_path / "1"))
+    out = exported(train("third", pass_on(second, tmp_path / "2"), member="south"), tmp_path / "3")
+    assert "| 1 | lakeside |" in (out / "README.md").read_text()
+    trainings = json.loads((out / HISTORY).read_text())["trainings"]
+    assert [one["participants"] for one in trainings] == [["lakeside"], ["north"], ["south"]]
+
+
+@pytest.mark.stored
+def test_a_history_without_names_says_that_they_are_unknown(train, tmp_path):
+    file = exported(train("first"), tmp_path / "1") / HISTORY
+    document = json.loads(file.read_text())
+    del document["trainings"][0]["participants"]
+    file.write_text(json.dumps(document))
+    out = exported(train("second", file.parent), tmp_path / "2")
+    assert "| 1 | unknown |" in (out / "README.md").read_text()
 
 
 def test_an_unknown_start_is_not_covered(train, tmp_path):
@@ -147,7 +166,14 @@ def test_a_statement_about_other_weights_is_not_believed(train, tmp_path, capsys
 
 @pytest.mark.parametrize(
     ("change", "count"),
-    [({"name": "<b>\n# x", "privacy": "[a](b) | c"}, 1), ({"round": "<b>"}, 0), ({"name": []}, 0)],
+    [
+        ({"name": "<b>\n# x", "privacy": "[a](b) | c"}, 1),
+        ({"round": "<b>"}, 0),
+        ({"name": []}, 0),
+        ({"participants": ["<b>|"]}, 1),
+        ({"participants": "ab"}, 0),
+        ({"participants": [1]}, 0),
+    ],
 )
 def test_a_statement_from_a_file_stays_text_or_is_dropped(train, tmp_path, change, count):
     file = exported(train("first"), tmp_path / "1") / HISTORY

@@ -260,10 +260,12 @@ def _render_history(history: Sequence[TrainingRecord]) -> Iterator[str]:
         yield f"\n**{GUARANTEE_VOID}**"
     if earlier := history[:-1]:
         yield "\nIts starting model came from these trainings, according to its files:\n"
-        yield "| Training | Rounds | Digest | Differential privacy |\n|---|---|---|---|"
+        yield "| Training | Rounds | Participants | Digest | Differential privacy |"
+        yield "|---|---|---|---|---|"
         for one in earlier:
             privacy = _qualify(one) or (_UNKNOWN_EARLY if one.is_early else "unknown")
-            yield format_row((one.name or "unknown", one.round, one.digest, privacy))
+            names = ", ".join(one.participants or ["unknown"])
+            yield format_row((one.name or "unknown", one.round, names, one.digest, privacy))
         yield (
             "\nIf a person's records were in several of the trainings on this card, their total "
             "is at most the sum of the epsilons and of the deltas, but a single training without "

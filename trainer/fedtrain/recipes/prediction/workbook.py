@@ -45,8 +45,8 @@ def open_sheet(path: Path) -> Iterator[Callable[[Sequence[object]], None]]:
         if not isinstance(value, str):
             return value
         # Excel reads _x0041_ as A, unless it is split between two runs of text.
-        runs = _INSIDE_ESCAPE.split(value)
-        cell = WriteOnlyCell(sheet, CellRichText(runs) if len(runs) > 1 else value)
+        runs, cell = _INSIDE_ESCAPE.split(value), WriteOnlyCell(sheet)
+        cell.value = CellRichText(runs) if len(runs) > 1 else value
         cell.data_type = "s"  # openpyxl takes =A1 for a formula, and #N/A for an error
         return cell
 
