@@ -1,4 +1,7 @@
-"""Tests whether `fedtrain diff` calls the models of two trainings the same."""
+"""Tests how `fedtrain diff` compares the models and the scores of trainings."""
+
+import json
+import re
 
 import pytest
 
@@ -7,6 +10,13 @@ from fedoperator.api.round import FederatedRound, RoundSpec
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.cli import metric_columns
 from fedoperator.cli.commands import diff
+from fedoperator.cli.main import main
+from fedoperator.runtime.run_directory import RunDir
+from fedoperator.verdicts import score_table
+from fedoperator.verdicts.result import Result
+from fedoperator.verdicts.score_table import Scores
+from fedtrain.contract import Role
+from tests.support.rounds.simulator import a_cluster
 
 
 def a_side(digest: str) -> diff.Side:
@@ -42,3 +52,76 @@ def test_it_says_when_a_mean_stands_beside_a_total_over_all_records(capsys) -> N
     ]
     (row,) = diff.compare_rounds(*sides)
     assert (row["a"]["fromCounts"], row["b"]["fromCounts"]) == ([], ["f1"])
+
+
+def train(out, small=0.5, records=(900, 100), **spec):
+    """A finished run, in which `large` scores 0.9 and `small` as given."""
+    scores = {"large": (0.9, records[0]), "small": (small, records[1])}
+    members = [{"name": name} for name in scores]
+    cluster = a_cluster(members, **{"rounds": 1, "evaluation": {}} | spec).settle()
+    while tasks := cluster.active_tasks():
+        for task in tasks:
+            reported = {}
+            if task.role is Role.EVALUATE:
+                accuracy, samples = scores[task.participant]
+                reported = {"metrics": {"accuracy": accuracy}, "samples": samples}
+            cluster.succeed(task, **reported)
+        cluster.settle()
+    with (folder := RunDir(out)).lock():
+        folder.write_training(cluster.training)
+        folder.write_status(cluster.training.status)
+        for record in cluster.rounds.values():
+            folder.write_round(record, cluster.training)
+    return str(out)
+
+
+def read_rows(printed):
+    return [re.split("  +", line) for line in printed.splitlines()]
+
+
+def test_every_run_has_a_column_and_is_weighted_by_test_records(tmp_path, capsys):
+    runs = [
+        train(tmp_path / "a", weight={"by": "Samples", "max": 100}),
+        train(tmp_path / "b", weight={"by": "Uniform"}),
+        train(tmp_path / "c", small=1.0),
+    ]
+    assert main(["diff", *runs]) == diff.EXIT_DIFFERENT
+    rows = read_rows(printed := capsys.readouterr().out)
+    assert ["large", "900", "0.9", "0.9", "0.9"] in rows
+    assert ["small", "100", "0.5", "0.5", "1"] in rows
+    assert ["(mean by test records)", "0.86", "0.86", "0.91"] in rows
+    assert "A → B: spec.weight.by: Samples → Uniform" in printed
+    assert main(["diff", *runs, "-o", "json"]) == diff.EXIT_DIFFERENT
+    found = json.loads(capsys.readouterr().out)["runs"][2]["participants"]["small"]
+    assert found == {"metrics": {"accuracy": 1.0}, "records": 100}
+    assert main(["diff", *runs[:1] * 3]) == main(["diff", runs[0]]) == 0
+
+
+def test_scores_outlast_their_round_and_other_test_records_are_named(tmp_path, capsys):
+    first = train(tmp_path / "a", evaluation={"baselines": ["Initial"]})
+    for file in (tmp_path / "a/rounds").iterdir():
+        file.unlink()
+    main(["diff", first, train(tmp_path / "b", records=(800, 200))])
+    printed = capsys.readouterr().out
+    assert ["small", "100 / 200", "0.5", "0.5"] in read_rows(printed)
+    assert "different records (900 and 800 at large)" in printed
+
+
+@pytest.mark.parametrize(
+    ("second", "counted", "values", "basis"),
+    [
+        ({"a": 30, "b": 10}, ["f1"], [0.7, 0.7], "over all records"),
+        ({"a": 30, "b": None}, [], [0.5, 0.5], "unweighted mean"),
+        ({"a": 30}, ["f1"], [1, 1], "mean by test records, of complete rows"),
+        ({}, [], [0.75, None], "mean by test records"),
+    ],
+)
+def test_totals_are_of_the_same_participants_and_the_same_kind(second, counted, values, basis):
+    columns = [
+        {name: Scores({"f1": float(name == "a")}, count) for name, count in records.items()}
+        for records in ({"a": 30, "b": 10}, second)
+    ]
+    model = GlobalModel(round=1, path="1/global/1/1", digest="blake3:12")
+    first = Result(round=1, model=model, metrics={"f1": 0.7}, from_counts=["f1"])
+    totals = score_table.compute_totals("f1", columns, [first, first.replace(from_counts=counted)])
+    assert totals == score_table.Totals(values, basis)

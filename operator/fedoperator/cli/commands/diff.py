@@ -1,8 +1,11 @@
-"""`fedtrain diff A B`: compare the specs of two trainings and the results of their rounds."""
+"""`fedtrain diff RUN...`: compare the results and specs of trainings, and the rounds of two."""
 
 import argparse
+import itertools
+import string
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -17,92 +20,158 @@ from fedoperator.common import escape
 from fedoperator.common.formatting import seconds_between
 from fedoperator.report.text import result_text
 from fedoperator.rounds.scores.totals import Totals
-from fedoperator.verdicts import findings
+from fedoperator.verdicts import findings, score_table
 from fedoperator.verdicts.caveats import list_caveats
 from fedoperator.verdicts.result import Result, find_result
 from fedtrain.common import file_status
 
 DESCRIPTION = """\
-Compare two trainings: first their results, then the spec fields that differ, and then each round's
-model digest, main metric, loss and duration. A and B can each be a manifest, the --out directory of
-a local run, or NAME or NAMESPACE/NAME on the cluster.
+Compare trainings: their results, each participant's scores with a column for each training, and the
+spec fields that differ from the first. For two, it also shows each round's model digest, main
+metric, loss and duration. A RUN is a manifest, the --out directory of a local run, or NAME or
+NAMESPACE/NAME on the cluster.
 
-It warns if the numbers of test records, in all or of a label, show that the two were tested on
-different records. To compare such models, run `fedtrain predict` with each on the same file.
+The totals below the participants' scores are weighted by test records, whatever spec.weight says.
+It warns if the numbers of test records show that trainings were tested on different records. To
+compare such models, run `fedtrain predict` with each on the same file.
 
 A sha256 digest cannot be compared with a blake3 digest, so such rounds are shown as "unknown"."""
 
 EXIT_DIFFERENT = 3
 _MODELS = {True: "same", False: "differs", None: "unknown"}
 
+type _Changes = Sequence[tuple[str, str, str]]
+
 
 def add_parser(commands: parsing.Commands) -> None:
     diff = parsing.add_command(
         commands,
         "diff",
-        help="compare two trainings",
+        help="compare trainings",
         description=DESCRIPTION,
         exits={0: "no differences", EXIT_DIFFERENT: "the specs or the models differ"},
     )
-    for name in ("A", "B"):
-        diff.add_argument(name.lower(), metavar=name, help="manifest, run directory or name")
+    diff.add_argument("runs", metavar="RUN", nargs="+", help="manifest, run directory or name")
     parsing.add_cluster_flags(diff)
     parsing.add_output_flag(diff)
     diff.add_argument("--all", action="store_true", help="show all metrics")
     diff.set_defaults(act=run)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Side:
-    """One of the two; `spec` has its defaults filled in. A manifest has no `training`."""
+    """One of the compared; `spec` has its defaults filled in. A manifest has no `training`."""
 
     spec: dict[str, Any]
     rounds: Mapping[int, FederatedRound]
     training: Training | None = None
 
-    @property
+    @cached_property
     def result(self) -> Result | None:
         return find_result(self.training, self.rounds.values()) if self.training else None
 
+    @cached_property
+    def scores(self) -> dict[str, score_table.Scores]:
+        if self.training is None or self.result is None:
+            return {}
+        return score_table.list_scores(self.training, self.result, self.rounds.values())
+
 
 def run(options: argparse.Namespace) -> int:
-    sides = [_load_side(given, options) for given in (options.a, options.b)]
-    fields = list(changes.diff(sides[0].spec, sides[1].spec))
-    rows = list(compare_rounds(*sides))
-    differ = bool(fields) or any(row["same"] is False for row in rows)
-    other_tests = _compare_tests(*sides)
+    sides = [_load_side(given, options) for given in options.runs]
+    fields = [list(changes.diff(sides[0].spec, side.spec)) for side in sides]
+    rounds = [list(compare_rounds(sides[0], side)) for side in sides]
+    differ = any(fields) or any(row["same"] is False for rows in rounds for row in rows)
+    code, is_pair = EXIT_DIFFERENT if differ else 0, len(sides) == 2
     if options.output == "json":
-        changed = [{"field": f, "a": a, "b": b} for f, a, b in fields]
-        a, b = (_to_json(side.result) if side.result else None for side in sides)
-        document = {
-            "results": {"a": a, "b": b},
-            "testRecordsDiffer": bool(other_tests),
-            "fields": changed,
-            "rounds": [row for row in rows if _is_paired(row)],
-            "unpairedRounds": [row for row in rows if not _is_paired(row)],
-        }
-        parsing.print_json(document)
-        return EXIT_DIFFERENT if differ else 0
+        parsing.print_json(
+            _describe_pair(sides, fields[1], rounds[1])
+            if is_pair
+            else _describe_runs(options.runs, sides, fields)
+        )
+        return code
     names = _choose_metrics(sides, show_all=options.all)
+    labels = [*string.ascii_uppercase, *map(str, range(27, len(sides) + 1))][: len(sides)]
     if any(side.result for side in sides):
-        flags = hints.format_cluster_flags(options)
-        for label, given, side in zip("AB", (options.a, options.b), sides, strict=True):
-            lines = [f"{label}: {given}", *_describe_result(side, names, given, flags)]
-            print(*map(escape.line, lines), sep="\n   ")
-        if other_tests:
-            warning = f"A and B were tested on different records ({other_tests})"
-            print(escape.line(f"{warning}, so their scores cannot be compared."))
-        print()
-    for change in fields:
-        print(changes.format_change(*change))
-    if not fields:
+        _print_results(dict(zip(labels, sides, strict=True)), names, options)
+    for label, own in zip(labels, fields, strict=True):
+        for change in own:
+            print(("" if is_pair else f"A → {label}: ") + changes.format_change(*change))
+    if not any(fields):
         print("the specs are equal")
-    if rows:
+    if is_pair and rounds[1]:
         print()
         headers = ("round", "model", *names, "seconds")
-        table.print_table(headers, [_cells(row, names) for row in rows], fit=not options.all)
+        table.print_table(headers, [_cells(row, names) for row in rounds[1]], fit=not options.all)
         metric_columns.print_notes(names, *(side.rounds.values() for side in sides))
-    return EXIT_DIFFERENT if differ else 0
+        if sides[0].spec.get("weight") != sides[1].spec.get("weight"):
+            print("Each training weights these means by its own spec.weight, so they can differ.")
+    return code
+
+
+def _describe_pair(
+    sides: Sequence[Side], fields: _Changes, rows: Sequence[dict[str, Any]]
+) -> dict[str, Any]:
+    a, b = (_to_json(side.result) if side.result else None for side in sides)
+    return {
+        "results": {"a": a, "b": b},
+        "testRecordsDiffer": bool(_compare_tests(*sides)),
+        "fields": [{"field": f, "a": a, "b": b} for f, a, b in fields],
+        "rounds": [row for row in rows if _is_paired(row)],
+        "unpairedRounds": [row for row in rows if not _is_paired(row)],
+    }
+
+
+def _describe_runs(
+    names: Sequence[str], sides: Sequence[Side], fields: Sequence[_Changes]
+) -> dict[str, Any]:
+    runs = [
+        {
+            "name": name,
+            "result": _to_json(side.result) if side.result else None,
+            "participants": {who: asdict(scores) for who, scores in side.scores.items()},
+            "fields": [{"field": f, "a": a, "b": b} for f, a, b in own],
+        }
+        for name, side, own in zip(names, sides, fields, strict=True)
+    ]
+    differ = any(_compare_tests(*pair) for pair in itertools.combinations(sides, 2))
+    return {"runs": runs, "testRecordsDiffer": differ}
+
+
+def _print_results(
+    sides: Mapping[str, Side], names: Sequence[str], options: argparse.Namespace
+) -> None:
+    flags = hints.format_cluster_flags(options)
+    for given, (label, side) in zip(options.runs, sides.items(), strict=True):
+        lines = [f"{label}: {given}", *_describe_result(side, names, given, flags)]
+        print(*map(escape.line, lines), sep="\n   ")
+    scored = [label for label, side in sides.items() if side.result and side.result.metrics]
+    for label in scored[1:]:
+        if other_tests := _compare_tests(sides[scored[0]], sides[label]):
+            warning = f"{scored[0]} and {label} were tested on different records ({other_tests})"
+            print(escape.line(f"{warning}, so their scores cannot be compared."))
+    print()
+    for name in names:
+        _print_scores(name, sides)
+
+
+def _print_scores(metric: str, sides: Mapping[str, Side]) -> None:
+    """A row for each participant, a column for each training, and a row of totals."""
+    columns, rows = [side.scores for side in sides.values()], []
+    for name in sorted({name for one in columns for name in one if metric in one[name].metrics}):
+        own = [column.get(name) for column in columns]
+        records = dict.fromkeys(f"{one.records:,}" for one in own if one and one.records)
+        values = [one.metrics.get(metric) if one else None for one in own]
+        rows.append([name, " / ".join(records) or "-", *map(_format_score, values)])
+    if rows:
+        totals = score_table.compute_totals(metric, columns, [one.result for one in sides.values()])
+        rows.append([f"({totals.basis})", "", *map(_format_score, totals.values)])
+        table.print_table([metric, "records", *sides], rows)
+        print()
+
+
+def _format_score(value: float | None) -> str:
+    return "-" if value is None else f"{value:.4g}"
 
 
 def _compare_tests(a: Side, b: Side) -> str:
@@ -114,6 +183,10 @@ def _compare_tests(a: Side, b: Side) -> str:
     sizes = [result.coverage.records if result.coverage else None for result in (one, other)]
     if all(sizes) and sizes[0] != sizes[1]:
         return f"{sizes[0]:,} and {sizes[1]:,}"
+    for name in sorted(a.scores.keys() & b.scores.keys()):
+        sizes = [side.scores[name].records for side in (a, b)]
+        if all(sizes) and sizes[0] != sizes[1]:
+            return f"{sizes[0]:,} and {sizes[1]:,} at {name}"
     supports, other_supports = _count_by_label(one), _count_by_label(other)
     for label, count in supports.items():
         if other_supports.get(label, count) != count:
