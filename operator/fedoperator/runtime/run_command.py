@@ -4,7 +4,9 @@ import json
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
+from fedoperator.common.errors import UsageError
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.common import file_status
 from fedtrain.common.atomic import replace_file
@@ -12,16 +14,29 @@ from fedtrain.common.atomic import replace_file
 _FILE = "command.json"
 
 
-def record(folder: RunDir, arguments: Sequence[str]) -> None:
+def record(folder: RunDir, arguments: Sequence[str], overridden: Sequence[str] = ()) -> None:
     """`arguments` follow `fedtrain run`, and are empty if a program has started the run."""
     started = {"out": str(folder.root.resolve()), "cwd": str(Path.cwd()), "arguments": arguments}
+    started["overridden"] = overridden
     replace_file(folder.root / _FILE, json.dumps(started), durable=True)
+
+
+def check_overrides(folder: RunDir, overridden: Sequence[str]) -> None:
+    """Raise UsageError if the file would undo a --set of the run's last command."""
+    if lost := [path for path in _read(folder).get("overridden", ()) if path not in overridden]:
+        flags = " ".join(f"--set {path}=VALUE" for path in lost)
+        remedy = "repeat that to resume it, or use another --out"
+        raise UsageError(f"--out: its run was started with {flags}; {remedy}")
+
+
+def _read(folder: RunDir) -> Any:
+    file = folder.root / _FILE
+    return json.loads(file.read_text()) if file_status.is_file(file) else {}
 
 
 def describe(folder: RunDir, given: str) -> str:
     """The command that continues the run, in backticks. `given` is the folder as it was typed."""
-    file = folder.root / _FILE
-    started = json.loads(file.read_text()) if file_status.is_file(file) else {}
+    started = _read(folder)
     # The command of a folder that was moved or copied would continue another run.
     if not started.get("arguments") or started["out"] != str(folder.root.resolve()):
         return f"`fedtrain run FILE --out {shlex.quote(given)}` with the same flags as before"
