@@ -7310,12 +7310,12 @@ spec:
                     type: object
                   from:
                     maxLength: 1024
-                    pattern: ^([a-z]([-a-z0-9]*[a-z0-9])?|[^\x00-\x1f]*/[^\x00-\x1f]*)$
+                    pattern: ^([a-z]([-a-z0-9]*[a-z0-9])?(@[0-9]{1,9})?|[^\x00-\x1f]*/[^\x00-\x1f]*)$
                     type: string
                     description: Name of an earlier training in this namespace. Its final model is
-                      the initial model, whatever init, claimName and path say. `fedtrain run` looks
-                      in the folders next to --out, and also takes the path of an --out folder, such
-                      as ./first.
+                      the initial model, whatever init, claimName and path say. For the model of another
+                      round that it has kept, write first@15. `fedtrain run` looks in the folders
+                      next to --out, and also takes the path of an --out folder, such as ./first.
                   claimName:
                     maxLength: 253
                     minLength: 1
@@ -9645,7 +9645,7 @@ spec:
                     type: string
                     description: Its --out folder, with `fedtrain run`.
                   model:
-                    description: Its result, which round 0 copies.
+                    description: Its result, or the model of the chosen round, which round 0 copies.
                     properties:
                       round:
                         description: Number of the round that published the model.

@@ -12,7 +12,14 @@ import yaml
 from fedoperator.api.status import GlobalModel, TrainingStatus
 from fedoperator.cli import main
 from fedoperator.common.errors import UsageError
-from fedoperator.local import earlier_run, learned_tests, ledgers, project_folders, validation
+from fedoperator.local import (
+    earlier_run,
+    learned_tests,
+    ledgers,
+    overrides,
+    project_folders,
+    validation,
+)
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.privacy import ledger
@@ -69,17 +76,18 @@ def split_by_position(project):
         train.write_text("".join(lines[8:]))
 
 
-def prepare_run(project, out="out"):
+def prepare_run(project, out="out", settings=()):
     """The training and the machine with which `fedtrain run` would begin."""
     folder = RunDir(Path(project, out).resolve())
-    training = earlier_run.pin(validation.validate_training(read_manifest(project), None), folder)
+    document = overrides.apply(read_manifest(project), overrides.parse(settings))
+    training = earlier_run.pin(validation.validate_training(document, None), folder)
     claims = project_folders.find_claims(training.spec, Path(project))
     return training, Machine(folder=folder, scripts=Path(project).resolve(), claims=claims)
 
 
-def finish(project, out="out", phase="Succeeded"):
+def finish(project, out="out", phase="Succeeded", settings=()):
     """Leave what a run leaves, without a process. Each participant's ledger gets one entry."""
-    training, machine = prepare_run(project, out)
+    training, machine = prepare_run(project, out, settings)
     folder, earlier = machine.folder, training.status.earlier
     with folder.lock():
         ledgers.carry_over(training, training.spec, machine)
@@ -340,6 +348,56 @@ def test_the_run_is_the_one_that_has_succeeded(init):
     assert "choose one" in init("tickets.csv", "--from=first", "--out=third", code=1)
     init("tickets.csv", "--from=first/other", "--out=third")
     assert read_manifest("third")["spec"]["model"]["from"] == str(other.root)
+
+
+def test_a_named_run_gives_its_settings_and_a_project_its_manifest(init):
+    init(write_table(tickets(range(90))), *COLUMNS, "--out=first")
+    settings = ["rounds=6", "recipe.learningRate=0.0123", "keep=null", "exchange=null", "seed=5"]
+    finish("first", "short", settings=settings)
+    edit_spec("first", rounds=7, trainer={"image": "ours"})
+    printed = init("tickets.csv", "--from=first/short", "--out=run")
+    init("tickets.csv", "--from=first", "--out=project")
+    run, project = (read_manifest(name)["spec"] for name in ("run", "project"))
+    assert (project["rounds"], "seed" in project) == (7, False)
+    recipe = project["recipe"] | {"learningRate": 0.0123}
+    assert run | {"keep": 0} == project | {"rounds": 6, "seed": 5, "recipe": recipe, "keep": 0}
+    assert prepare_run("run")[0].spec.keep == RunDir(Path("first/short")).read_training().spec.keep
+    assert "spec.rounds: 7 → 6" in printed
+
+
+@pytest.mark.parametrize(("out", "flags"), [("out", ["--round=1"]), ("out@7", [])])
+def test_the_round_is_written_into_the_manifest(init, out, flags):
+    init(write_table(tickets(range(90))), *COLUMNS, "--out=first")
+    run = finish("first", out)
+    assert "has kept 0, 1" in init("tickets.csv", "--from=first", "--round=2", "--out=2", code=1)
+    printed = init("tickets.csv", "--from=first", *flags, "--out=2")
+    training = prepare_run("2")[0]
+    assert training.spec.rounds == read_manifest("first")["spec"]["rounds"]
+    assert training.status.earlier.folder == str(run.root)
+    assert training.spec.model.earlier_round == (1 if flags else None)
+    assert ("from round 1 of" in printed) == bool(flags)
+
+
+def test_a_round_needs_from_and_no_flag_is_abbreviated(init):
+    assert "--rounds" in init(write_table(tickets(range(90))), *COLUMNS, "--round=3", code=1)
+    for words in (["init", "tickets.csv", "--epoch=3"], ["models", "list", "out", "--names=a"]):
+        with pytest.raises(SystemExit, match="2"):
+            main.main(words)
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize(("lacking", "keeping"), [("first", "first/out"), ("first/out", "first")])
+def test_a_budget_of_only_the_run_or_only_the_manifest_is_not_dropped(init, lacking, keeping):
+    init(write_table(tickets(range(150))), *BY_BRANCH, "--person=who", "--out=first")
+    edit_spec("first", keep={}, evaluation={"by": "Participants"})
+    spec = read_manifest("first")["spec"]
+    members = [one | {"scratch": {"claimName": f"{one['name']}-s"}} for one in spec["participants"]]
+    privacy = {"budget": {"epsilon": 3, "delta": 1e-5}}
+    edit_spec("first", participants=members, **({"privacy": privacy} if keeping == "first" else {}))
+    finish("first", settings=[f"privacy={json.dumps(None if keeping == 'first' else privacy)}"])
+    assert "privacy budget" in init("tickets.csv", f"--from={lacking}", "--out=2", code=1)
+    init("tickets.csv", f"--from={keeping}", "--round=1", "--out=2")
+    assert prepare_run("2")[0].spec.budget.epsilon == 3
 
 
 def test_an_export_is_refused_as_the_base_model(init):

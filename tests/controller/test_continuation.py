@@ -52,3 +52,18 @@ async def test_the_path_of_a_local_run_names_no_training(harness):
     await harness.apply(a_training(model={"from": "../first"}))
     assert await find_blocker(harness) == "EarlierTrainingMissing"
     assert "only `fedtrain run` takes a path" in (await harness.status())["message"]
+
+
+async def test_a_round_after_the_name_is_read_from_the_earlier_trainings_record(harness):
+    await harness.apply(a_training(rounds=2))
+    await harness.settle()
+    for _ in range(8):
+        await harness.succeed_all()
+        await harness.settle()
+    assert (await harness.status())["globalModel"]["round"] == 2
+    await harness.apply(a_training(model={"from": "digits@1"}) | {"metadata": {"name": "second"}})
+    for _ in range(3):
+        await harness.reconciler.reconcile((harness.namespace, "second"))
+    stored = await harness.api.request("GET", harness.path("federatedtrainings", "second"))
+    earlier = stored["status"]["earlier"]
+    assert (earlier["name"], earlier["model"]["round"]) == ("digits", 1)

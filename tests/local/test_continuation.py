@@ -16,6 +16,7 @@ from fedoperator.rounds.model import continuation
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain import contract
 from fedtrain.aggregation.storage import earlier_model
+from fedtrain.contract.spending import read_spending
 from fedtrain.errors import DataError
 from fedtrain.files import model_history
 from tests.support.local.continuation import an_adapter, load_model, seal, train
@@ -151,6 +152,19 @@ def test_the_copy_carries_the_earlier_guarantee_but_no_accepted_updates(copied):
 
 
 @pytest.mark.stored
+@pytest.mark.promise
+def test_a_rollback_copies_the_chosen_round_but_lists_the_spending_of_all(copied):
+    pinned = pin(copied.folder, f"{copied.out}@1")
+    stated = contract.describe_budget({"epsilon": 3, "delta": 1e-5})
+    earlier = pinned.status.earlier.replace(privacy=stated)
+    task = continuation.build_task(pinned.replace(status=pinned.status.replace(earlier=earlier)), 1)
+    result = earlier_model.copy_model(task, copied.folder / "second").result
+    assert result["digest"] == copied.records[1]["status"]["globalModel"]["digest"] != copied.digest
+    schema = (copied.folder / "second" / task.output / contract.SCHEMA_FILE).read_text()
+    (spent,) = read_spending(schema)
+    assert {name: last[0] for name, last in spent.accepted.items()} == dict.fromkeys("abc", 3)
+
+
 def test_a_run_of_a_released_version_continues_with_its_own_hash_algorithm(tmp_path):
     subprocess.run(
         ["tar", "xzf", Path(__file__).with_name("released.tar.gz")], cwd=tmp_path, check=True

@@ -67,3 +67,13 @@ def test_a_quantity_may_be_a_whole_number_with_a_point() -> None:
     about = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
     document = {**about, "metadata": {"name": "t"}, "spec": spec | {"exchange": {"size": 5.0}}}
     assert validation.validate_training(document, None).spec.exchange.size == 5
+
+
+def test_more_rounds_for_a_finished_training_lead_to_continuing_it() -> None:
+    document = yaml.safe_load(FIRST.read_text())
+    document["spec"]["evaluation"] = {"by": "Participants", "baselines": ["Initial", "Alone"]}
+    old = started(document)
+    old = old.replace(status=old.status.replace(phase="Succeeded"))
+    document["spec"]["rounds"] += 1
+    with pytest.raises(UsageError, match=r"^--out already .*init --from"):
+        validation.validate_training(document, old)

@@ -161,3 +161,32 @@ def test_a_script_that_builds_another_model_is_told_about_the_field():
 def test_a_plan_counts_the_pods_of_a_continued_training():
     run = dry_run.simulate(a_training(model=FROM).spec, "second")
     assert (run.pods[0][Role.INIT], run.pods[3][Role.TRAIN]) == (1, 3)
+
+
+def roll_back(number, **changes):
+    first = a_cluster(participants=2, rounds=5, exchange={"size": "1Gi"}, **changes).run_to_end()
+    record = next((one for one in first.rounds.values() if one.spec.round == number), None)
+    second = a_cluster(participants=2, rounds=1, model={"from": f"first@{number}"})
+    return second, first.training.replace(name="first"), record
+
+
+@pytest.mark.parametrize("number", [0, 2, 5])
+def test_a_round_after_the_name_chooses_the_model(number):
+    cluster, earlier, record = roll_back(number, keep={"last": 6})
+    assert continuation.find_problem(cluster.training.spec, earlier, record) is None
+    assert dry_run.pin_stand_in(cluster.training).status.earlier.model.round == number
+    cluster.training = continuation.pin(cluster.training, earlier, record=record)
+    task = find_workload(cluster.run_to_end(), ContinueTask).task
+    assert task.source.endswith(record.status.global_model.folder)
+    assert cluster.training.status.phase == "Succeeded"
+
+
+@pytest.mark.parametrize(
+    ("number", "changes", "kept"),
+    [(2, {}, "3, 4, 5"), (6, {}, "3, 4, 5"), (3, {"history": 2}, "4, 5")],
+)
+def test_a_round_that_is_gone_is_refused_with_those_that_are_kept(number, changes, kept):
+    cluster, earlier, record = roll_back(number, **changes)
+    problem = continuation.find_problem(cluster.training.spec, earlier, record)
+    assert problem.reason == "EarlierTrainingMissing"
+    assert problem.message.endswith(f"kept {kept}")

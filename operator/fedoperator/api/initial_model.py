@@ -19,12 +19,18 @@ class Init(Model):
 EarlierName = Annotated[
     str,
     Field(
-        pattern=r"^([a-z]([-a-z0-9]*[a-z0-9])?|[^\x00-\x1f]*/[^\x00-\x1f]*)$",
+        pattern=r"^([a-z]([-a-z0-9]*[a-z0-9])?(@[0-9]{1,9})?|[^\x00-\x1f]*/[^\x00-\x1f]*)$",
         max_length=1024,
         title="name of a training, or path with a slash",
         json_schema_extra={"example": "first"},
     ),
 ]
+
+
+def split_round(earlier: str) -> tuple[str, int | None]:
+    """The training and the round in a value of model.from, such as `first@15`."""
+    found = re.fullmatch(r"(.+)@([0-9]{1,9})", earlier)
+    return (found[1], int(found[2])) if found else (earlier, None)
 
 
 class InitialModel(Model):
@@ -53,8 +59,9 @@ class InitialModel(Model):
     init: Init | None = None
     earlier: EarlierName | None = Field(default=None, alias="from")
     """Name of an earlier training in this namespace. Its final model is the initial model, whatever
-    init, claimName and path say. `fedtrain run` looks in the folders next to --out, and also takes
-    the path of an --out folder, such as ./first."""
+    init, claimName and path say. For the model of another round that it has kept, write first@15.
+    `fedtrain run` looks in the folders next to --out, and also takes the path of an --out folder,
+    such as ./first."""
 
     claim_name: ObjectName | None = None
     """PersistentVolumeClaim with the initial model, in the training's namespace."""
@@ -66,6 +73,19 @@ class InitialModel(Model):
 
     base: BaseModel | None = None
     """The pretrained model that all participants load. By itself, it implies init."""
+
+    @property
+    def earlier_name(self) -> str | None:
+        return None if self.earlier is None else split_round(self.earlier)[0]
+
+    @property
+    def earlier_round(self) -> int | None:
+        return None if self.earlier is None else split_round(self.earlier)[1]
+
+    @property
+    def earlier_title(self) -> str:
+        """Which model of the earlier training this one continues, in words."""
+        return "the final model" if self.earlier_round is None else "the chosen model"
 
     @property
     def imported_claim(self) -> str | None:

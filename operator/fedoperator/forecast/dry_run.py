@@ -88,7 +88,12 @@ def pin_stand_in(training: Training) -> Training:
     """Pretend that the training in spec.model.from has succeeded, if there is one."""
     if training.spec.model.earlier is None:
         return training
-    model = GlobalModel(round=1, path=f"earlier/global/1/1/{MODEL_FILE}", digest=_DIGEST)
+    number = training.spec.model.earlier_round
+    model = GlobalModel(
+        round=1 if number is None else number,
+        path=f"earlier/global/1/1/{MODEL_FILE}",
+        digest=_DIGEST,
+    )
     status = training.status.replace(global_model=model)
     return continuation.pin(training, training.replace(name="earlier", status=status))
 

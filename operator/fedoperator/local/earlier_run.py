@@ -3,27 +3,34 @@
 import os
 from pathlib import Path
 
+from fedoperator.api.round import FederatedRound, round_name
 from fedoperator.api.training import Training
 from fedoperator.common.errors import UnusableFileError, UsageError
 from fedoperator.rounds.model import continuation
 from fedoperator.rounds.model.continuation import FIELD
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.verdicts.result import find_result
 
 
 def pin(training: Training, out: RunDir) -> Training:
-    """Record the earlier training's final model in the status, unless that is done or there is
+    """Record the earlier training's model in the status, unless that is done or there is
     none. Raises UsageError if the training cannot continue from it."""
-    wanted = training.spec.model.earlier
+    wanted = training.spec.model.earlier_name
     if wanted is None or not continuation.is_unpinned(training):
         return training
     folder, earlier = _read_folder(wanted) if "/" in wanted else _find_beside(out, wanted)
-    if (problem := continuation.find_problem(training.spec, earlier)) is not None:
+    record = read_round(folder, earlier, training.spec.model.earlier_round)
+    if (problem := continuation.find_problem(training.spec, earlier, record)) is not None:
         raise UsageError(problem.message)
-    result = find_result(earlier)
-    if result is not None and not os.path.exists(file := folder.exchange / result.model.path):
-        raise UsageError(f"{FIELD}: the final model of {earlier.name} is gone; restore {file}")
-    return continuation.pin(training, earlier, str(folder.root))
+    training = continuation.pin(training, earlier, str(folder.root), record)
+    assert training.status.earlier is not None
+    if not os.path.exists(file := folder.exchange / training.status.earlier.model.path):
+        model = training.spec.model.earlier_title
+        raise UsageError(f"{FIELD}: {model} of {earlier.name} is gone; restore {file}")
+    return training
+
+
+def read_round(folder: RunDir, training: Training, number: int | None) -> FederatedRound | None:
+    return None if number is None else folder.read_round(round_name(training.name, number))
 
 
 def _read_folder(path: str) -> tuple[RunDir, Training]:

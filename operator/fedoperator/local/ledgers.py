@@ -21,7 +21,7 @@ from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.common import file_status
 from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE, read_global_history
-from fedtrain.contract.spending import list_spending
+from fedtrain.contract.spending import list_spending, read_accepted
 from fedtrain.contract.splitting import MANIFEST
 from fedtrain.privacy import ledger
 from fedtrain.privacy.ledger import gaps
@@ -99,7 +99,7 @@ def _check_ledgers(training: Training, spec: TrainingSpec, machine: Machine) -> 
             schema = (model / SCHEMA_FILE).read_text(encoding="utf-8")
             *history, last = read_global_history(manifest, schema)
             history.append(replace(last, name=pinned.name, privacy=pinned.privacy))
-            spending = list_spending(schema, history, pinned.uid, manifest.get("last_accepted", {}))
+            spending = list_spending(schema, history, pinned.uid, read_accepted(model))
         for party in spec.participants:
             own = scratch.create(machine.folder, party.name, party.scratch, machine.claims)
             known = ledger.read(own)

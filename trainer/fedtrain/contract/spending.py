@@ -9,8 +9,10 @@ import re
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
+from pathlib import Path
 
 from fedtrain.contract.history import TrainingRecord, parse_budget
+from fedtrain.contract.paths import MANIFEST_FILE
 
 _SCHEMA_KEY = "spending_v1"
 _WORD = re.compile(r"[0-9a-zA-Z][-.0-9a-zA-Z]{0,252}")
@@ -56,6 +58,25 @@ def read_spending(schema_text: str) -> list[PrivateTraining]:
     except (ValueError, TypeError, AttributeError, RecursionError) as error:
         raise ValueError("the model's list of earlier trainings is damaged") from error
     return found
+
+
+def find_last_model(global_folder: Path) -> Path | None:
+    """The folder of the newest model in a training's folder `global`."""
+    numbered = {}
+    for folder in (file.parent for file in global_folder.glob(f"*/*/{MANIFEST_FILE}")):
+        if folder.parent.name.isdecimal() and folder.name.isdecimal():
+            numbered[int(folder.parent.name), int(folder.name)] = folder
+    return numbered[max(numbered)] if numbered else None
+
+
+def read_accepted(model: Path) -> Mapping[str, Sequence[int]]:
+    """Each participant's last accepted update in the training of the global model in this folder.
+
+    Later rounds count too, because a rollback does not take back what they have spent. Raises
+    OSError and ValueError.
+    """
+    last = find_last_model(model.parent.parent) or model
+    return dict(json.loads((last / MANIFEST_FILE).read_bytes()).get("last_accepted", {}))
 
 
 def list_spending(

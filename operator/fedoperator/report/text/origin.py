@@ -7,9 +7,11 @@ def describe(training: Training) -> str:
     """`the base model org/name`, or wherever else the initial weights come from."""
     model, base = training.spec.model, name_base(training)
     if (earlier := training.status.earlier) is not None:
-        start = f"the final model of the training {earlier.name} (round {earlier.model.round})"
+        start = (
+            f"{model.earlier_title} of the training {earlier.name} (round {earlier.model.round})"
+        )
     elif model.earlier is not None:
-        start = f"the final model of the training {model.earlier}"
+        start = f"{model.earlier_title} of the training {model.earlier}"
     elif model.claim_name is not None:
         start = f"the model in {model.claim_name}/{model.path}"
     else:

@@ -1,4 +1,4 @@
-"""Continues from the final model of the earlier training that `spec.model.from` names.
+"""Continues from the earlier training that `spec.model.from` names: its result, or another round.
 
 Before round 0 begins, the controller or `fedtrain run` finds that training and pins its model in
 status.earlier. The task `init` then copies the model, after which nothing refers to the earlier
@@ -8,12 +8,15 @@ training or its files.
 from collections.abc import Iterator
 
 from fedoperator.api.adapters import BaseModel
+from fedoperator.api.base import GlobalModel
 from fedoperator.api.guarantee import Exposure, GuaranteeStatus
+from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import EarlierTraining
 from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.common.formatting import join_first
 from fedoperator.rounds.observed import KEY_HOLDER_RESTORED, Problem
 from fedoperator.verdicts import guarantee
-from fedoperator.verdicts.result import find_result
+from fedoperator.verdicts.result import find_result, is_kept, list_ranked
 from fedtrain import contract
 
 FIELD = "spec.model.from"
@@ -28,8 +31,31 @@ def is_unpinned(training: Training) -> bool:
     return training.spec.model.earlier is not None and not has_start and not status.terminal
 
 
-def find_problem(spec: TrainingSpec, earlier: Training) -> Problem | None:
-    """Why a training with this spec cannot continue from `earlier`, at least for now."""
+def find_model(
+    earlier: Training, number: int | None, record: FederatedRound | None
+) -> GlobalModel | Problem:
+    """The result of a finished training, or else its model of the round `number`, for which
+    `record` is its FederatedRound if that still exists."""
+    result, last = find_result(earlier), earlier.status.global_model
+    assert result is not None, "it has finished"
+    assert last is not None
+    if number is None:
+        return result.model
+    named = (*list_ranked(earlier), last, record.status.global_model if record else None)
+    known = {model.round: model for model in named if model is not None}
+    if number in known and is_kept(earlier, number):
+        return known[number]
+    recorded = set(range(last.round, -1, -1)[: earlier.spec.history]) - {number}
+    kept = [str(n) for n in sorted(recorded | known.keys()) if is_kept(earlier, n)]
+    message = f"{earlier.name} has no model of round {number}; it has kept {join_first(kept, 40)}"
+    return Problem(reason=MISSING, message=message)
+
+
+def find_problem(
+    spec: TrainingSpec, earlier: Training, record: FederatedRound | None = None
+) -> Problem | None:
+    """Why a training with this spec cannot continue from `earlier`, at least for now. `record` is
+    the round that the spec chooses, if it does and that still exists."""
     status, start = earlier.without_output().status, f"{FIELD}: {earlier.name}"
     if status.phase == "Failed":
         remedy = "to start from its last model anyway, import it with model.claimName and path"
@@ -40,6 +66,8 @@ def find_problem(spec: TrainingSpec, earlier: Training) -> Problem | None:
     if not is_final or status.global_model is None:
         message = f"{start} has no final model yet, because it is {status.phase}; let it finish"
         return Problem(reason="EarlierTrainingUnfinished", message=message)
+    if isinstance(model := find_model(earlier, spec.model.earlier_round, record), Problem):
+        return Problem(reason=model.reason, message=f"{FIELD}: {model.message}")
     if earlier.spec.is_rehearsal and not spec.is_rehearsal:
         why = "whose throwaway keys did not protect the data in its model"
         message = f"{start} was a rehearsal, {why}; remove model.from to train a new model"
@@ -52,17 +80,22 @@ def find_problem(spec: TrainingSpec, earlier: Training) -> Problem | None:
     return Problem(reason="EarlierModelMismatch", message=message)
 
 
-def pin(training: Training, earlier: Training, folder: str | None = None) -> Training:
-    """Record the result of `earlier`, for which `find_problem` found none. `folder` is its
+def pin(
+    training: Training,
+    earlier: Training,
+    folder: str | None = None,
+    record: FederatedRound | None = None,
+) -> Training:
+    """Record the model of `earlier`, for which `find_problem` found none. `folder` is its
     --out folder, or None on a cluster."""
-    spec, result = earlier.spec, find_result(earlier)
-    assert result is not None, "it has a model"
+    spec, model = earlier.spec, find_model(earlier, training.spec.model.earlier_round, record)
+    assert isinstance(model, GlobalModel)
     pinned = EarlierTraining(
         name=earlier.name,
         uid=earlier.uid,
         claim_name=None if folder else spec.exchange.claim_for(earlier.name),
         folder=folder,
-        model=result.model.replace(base_model=_find_base_digest(earlier)),
+        model=model.replace(base_model=_find_base_digest(earlier)),
         base=earlier.status.base,
         privacy=guarantee.describe_record(earlier),
     )

@@ -28,7 +28,7 @@ def describe_end(spec: TrainingSpec, tasks: Sequence[TaskStatus]) -> tuple[Phase
 def describe_model(spec: TrainingSpec) -> str:
     """Where the evaluated model comes from."""
     if spec.model.earlier is not None:
-        return f"the final model of {spec.model.earlier}"
+        return f"{spec.model.earlier_title} of {spec.model.earlier}"
     if spec.model.claim_name is not None:
         return f"the model in {spec.model.claim_name}/{spec.model.path}"
     if spec.recipe is not None:

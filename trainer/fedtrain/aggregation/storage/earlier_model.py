@@ -24,7 +24,7 @@ from fedtrain.contract import (
     add_history,
     report_width,
 )
-from fedtrain.contract.spending import add_spending, list_spending
+from fedtrain.contract.spending import add_spending, find_last_model, list_spending, read_accepted
 from fedtrain.errors import DataError
 from fedtrain.files import model_config, model_history
 from fedtrain.files.digest import algorithm_of
@@ -57,7 +57,7 @@ def copy_model(task: ContinueTask, root: Path) -> Message:
     manifest = Manifest.from_json(text)
     result = {"digest": manifest.digest, "size": manifest.size, "base_model": manifest.base_model}
     result |= model_history.report_history(folder) | report_width(folder)
-    return Message(message=f"copied the final model of {task.earlier}", result=result)
+    return Message(message=f"copied the model of {task.earlier}", result=result)
 
 
 def is_global_folder(source: str) -> bool:
@@ -71,15 +71,9 @@ def copy_last_model(task: ImportTask, root: Path) -> Message:
 
     Raises like `copy_model`.
     """
-    manifests = Path(task.source).glob(f"*/*/{MANIFEST_FILE}")
-    numbered = {}
-    for folder in (manifest.parent for manifest in manifests):
-        if folder.parent.name.isdecimal() and folder.name.isdecimal():
-            numbered[int(folder.parent.name), int(folder.name)] = folder
-    if not numbered:
+    if (source := find_last_model(Path(task.source))) is None:
         message = f"spec.model.path: {task.source} has no global model; check it, or restore it"
         raise DataError("EarlierModelMissing", message)
-    source = numbered[max(numbered)]
     try:
         digest, (*_, own) = model_history.read_own_history(source)
     except ValueError as error:
@@ -102,7 +96,7 @@ def copy_last_model(task: ImportTask, root: Path) -> Message:
 
 
 def _describe(task: ContinueTask, fault: str) -> str:
-    return f"spec.model: the final model of {task.earlier} {fault}; restore {task.source}"
+    return f"spec.model: the model of {task.earlier} {fault}; restore {task.source}"
 
 
 def _publish(task: ContinueTask, source: Path, folder: Path) -> str:
@@ -114,7 +108,7 @@ def _publish(task: ContinueTask, source: Path, folder: Path) -> str:
         raise ValueError(f"its manifest is that of {described}, not {task.digest}")
     # Manifests of released versions have neither the training's name nor its budget.
     history = [*before, replace(own, name=task.earlier, privacy=task.privacy)]
-    spending = list_spending(schema_text, history, earlier.training, earlier.last_accepted)
+    spending = list_spending(schema_text, history, earlier.training, read_accepted(source))
     schema_text = add_spending(schema_text, spending)
     trained = [record for record in history if record.round > 0]
     with open_model(source) as model, Publication(folder, MANIFEST_FILE) as new:

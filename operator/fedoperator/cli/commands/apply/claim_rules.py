@@ -88,7 +88,7 @@ def check_new_scratch(
     data = _locate_data(training.spec.by_name[name])
     for other in (one for one in others if one.status.global_model is not None):
         is_same, has_budget = other.name == training.name, other.spec.budget is not None
-        is_related = is_same or (has_budget and other.name == training.spec.model.earlier)
+        is_related = is_same or (has_budget and other.name == training.spec.model.earlier_name)
         used = [
             f"the claim {scratch}"
             for scratch, owner in map_scratch(other.spec).items()

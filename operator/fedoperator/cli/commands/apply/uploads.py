@@ -175,7 +175,7 @@ class Uploads:
         return is_own and is_idle and lacks_input and not other.status.participants.running
 
     def _list_trainings(self) -> list[Training]:
-        earlier = filter(None, [self._training.spec.model.earlier])
+        earlier = filter(None, [self._training.spec.model.earlier_name])
         return training_reader.list_trainings(self._server, [*self._names, *earlier])
 
     def _is_whole(self, name: str) -> bool:

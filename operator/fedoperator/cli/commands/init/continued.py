@@ -5,6 +5,7 @@ import copy
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from fedoperator.api.initial_model import split_round
 from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS
 from fedoperator.cli.commands.init.earlier_project import EarlierProject
 from fedoperator.common.errors import UsageError
@@ -65,6 +66,10 @@ def build_spec(
     """`tuning` with the data and the members of `fresh`, which is the spec of a first project."""
     spec = copy.deepcopy(dict(tuning))
     start = str(earlier.run) if earlier.run else earlier.name
+    if earlier.round is not None:
+        start += f"@{earlier.round}"
+    elif split_round(start)[1] is not None:  # a folder whose name only looks like a round
+        start += "/"
     base = spec["model"]["base"] | fresh["model"]["base"]
     spec["model"] = {"base": base, "from": start}
     for key in ("columns", "oneRecordPerPatient"):
@@ -87,11 +92,15 @@ def build_spec(
 
 def describe(result: SplitResult, earlier: EarlierProject) -> Iterator[str]:
     """What carries over, and what has changed."""
-    if earlier.run:
-        yield f"The training starts from the model in {earlier.run}, with that project's settings."
+    model = "the result" if earlier.round is None else f"round {earlier.round}"
+    if earlier.differences:
+        yield f"The training starts from {model} of {earlier.run}, with that run's settings:"
+        yield from (f"  {line}" for line in earlier.differences)
+    elif earlier.run:
+        yield f"The training starts from {model} of {earlier.run}, with that project's settings."
     else:
         yield (
-            f"The training starts from the model of {earlier.name}, with its settings. If that was "
+            f"The training starts from {model} of {earlier.name}, with its settings. If that was "
             "trained neither in the same namespace nor next to --out, set spec.model.from to the "
             "path of its --out folder."
         )

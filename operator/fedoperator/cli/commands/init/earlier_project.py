@@ -15,9 +15,12 @@ from typing import Any
 
 from fedoperator.api.status import EarlierTraining
 from fedoperator.api.training import TrainingSpec
-from fedoperator.client import cluster_fields, manifest
+from fedoperator.cli.commands.init import run_settings
+from fedoperator.client import changes, manifest
 from fedoperator.common.errors import UnreadableError, UsageError
-from fedoperator.local import project_folders
+from fedoperator.local import earlier_run, project_folders
+from fedoperator.rounds.model import continuation
+from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.common import file_status
 from fedtrain.contract import normalize_label
@@ -43,6 +46,9 @@ class EarlierProject:
 
     Attributes:
         run: The --out folder of its training, or None if that is not in the project.
+        round: That of the model to continue, or None for the result.
+        written_spec: What its manifest says, whereas `spec` and `document` have the settings of
+            `run` if --from has named that.
         predecessors: The projects that it has continued with spec.model.from, but without --from.
         untraced: The name of a training before those, whose records are unknown.
     """
@@ -52,12 +58,19 @@ class EarlierProject:
     spec: TrainingSpec
     run: Path | None
     flags: Mapping[str, Any]
+    written_spec: TrainingSpec
+    round: int | None = None
     predecessors: Sequence[EarlierProject] = ()
     untraced: str | None = None
 
     @property
     def name(self) -> str:
         return str(self.document["metadata"]["name"])
+
+    @property
+    def differences(self) -> list[str]:
+        found = changes.diff(self.written_spec.to_dict(), self.spec.to_dict())
+        return [changes.format_change(*change) for change in found]
 
     @property
     def recipe(self) -> Mapping[str, Any]:
@@ -78,9 +91,10 @@ class EarlierProject:
         return dict(self.recipe["data"].get("templates", {}))
 
 
-def read(given: Path) -> EarlierProject:
+def read(given: Path, number: int | None = None) -> EarlierProject:
     """`given` is a project, or an --out folder in it. Raises UsageError."""
-    project = last = _read_project(given)
+    project = last = replace(_read_project(given), round=number)
+    _check_run(project)
     while not file_status.exists(last.folder / DATA_FOLDER / LEARNED_FILE):
         training = RunDir(last.run).read_training() if last.run else None
         if training is None:
@@ -92,6 +106,22 @@ def read(given: Path) -> EarlierProject:
         project = replace(project, predecessors=[*project.predecessors, before])
         last = before
     return project
+
+
+def _check_run(project: EarlierProject) -> None:
+    """Raises UsageError if the run lacks the chosen round, or a budget would get lost."""
+    if project.run is None or (training := RunDir(project.run).read_training()) is None:
+        return
+    if project.spec.budget is None and (training.spec.budget or project.written_spec.budget):
+        owner = project.run if training.spec.budget else project.folder
+        raise UsageError(
+            f"--from: {project.run} and {project.folder / MANIFEST} differ in whether they have a "
+            f"privacy budget; to keep it, use --from {owner}"
+        )
+    if project.round is not None and training.status.global_model is not None:
+        record = earlier_run.read_round(RunDir(project.run), training, project.round)
+        if isinstance(model := continuation.find_model(training, project.round, record), Problem):
+            raise UsageError(f"--round: {model.message}")
 
 
 def _find_predecessor(pinned: EarlierTraining, project: EarlierProject) -> EarlierProject | None:
@@ -130,7 +160,10 @@ def _read_project(given: Path) -> EarlierProject:
         )
     if problem := next(iter(manifest.find_problems(document)), None):
         raise UsageError(f"--from: {folder / MANIFEST} is invalid: {problem}")
-    spec = TrainingSpec.model_validate(cluster_fields.fill_in(document)["spec"])
+    spec = written_spec = run_settings.parse_spec(document)
+    if is_run and (training := RunDir(path).read_training()) is not None:
+        document = run_settings.adopt(document, training.spec)
+        spec = run_settings.parse_spec(document)
     reads_own_files = spec.recipe is not None and spec.recipe.data.files == [TRAIN_FILE]
     has_overrides = any(one.recipe for one in spec.participants)
     if has_overrides or not (project_folders.is_project(document) and reads_own_files):
@@ -140,7 +173,9 @@ def _read_project(given: Path) -> EarlierProject:
         )
     run = path if is_run else _find_run(folder, document["metadata"]["name"])
     flags = _read_flags(folder / DATA_FOLDER / FLAGS_FILE)
-    return EarlierProject(folder=folder, document=document, spec=spec, run=run, flags=flags)
+    return EarlierProject(
+        folder=folder, document=document, spec=spec, run=run, flags=flags, written_spec=written_spec
+    )
 
 
 def _find_run(project: Path, name: str) -> Path | None:

@@ -72,13 +72,17 @@ def choose_curve(recipe: str, rounds: int, *, multi_label: bool) -> dict[str, An
     """The part of `spec` that evaluates a frozen head often, since its features are cached.
 
     It also keeps the best head. With one label for each record, that is the most accurate one,
-    because the verdict goes by accuracy too.
+    because the verdict goes by accuracy too. Heads are small, so all stay for a rollback.
     """
     if "freezeBase" not in RECIPES[recipe].settings:
         return {}
     return {
         "evaluation": {"every": min(rounds, _HEAD_EVALUATION_EVERY)},
-        "keep": {"best": 1, "metric": "macro_f1" if multi_label else "accuracy"},
+        "keep": {
+            "last": rounds + 1,
+            "best": 1,
+            "metric": "macro_f1" if multi_label else "accuracy",
+        },
     }
 
 

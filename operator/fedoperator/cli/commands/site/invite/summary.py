@@ -8,6 +8,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+from fedoperator.api.initial_model import split_round
 from fedoperator.api.secagg_rules import MIN_QUORUM
 from fedoperator.cli.commands.site.invite import certificates
 from fedoperator.client import changes, invited_sites, training_reader
@@ -102,7 +103,7 @@ def _list_remarks(issued: Issued, options: argparse.Namespace) -> Iterator[str]:
     if issued.with_old_ca:
         remedy = "have them trust both before you change the certificate"
         yield f"warning: {', '.join(issued.with_old_ca)} still trust only the previous CA; {remedy}"
-    if options.earlier and not training_reader.is_run_dir(options.earlier):
+    if options.earlier and not training_reader.is_run_dir(split_round(options.earlier)[0]):
         yield f"{options.earlier} is not an --out directory, so it must be a training's name"
 
 
