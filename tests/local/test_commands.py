@@ -86,7 +86,7 @@ def test_describe_says_why_a_model_has_no_metrics(out: str, tmp_path: Path, caps
     record.write_text(yaml.safe_dump(document))
     assert main.main(["describe", str(copy)]) == 0
     said = capsys.readouterr().out
-    assert re.search(r"3 +evaluation by a +BadMetric +evaluate returned a float", said)
+    assert re.search(r"3 +evaluation by a +BadMetric +1 +evaluate returned a float", said)
 
 
 def test_a_run_that_is_over_is_watched_to_its_end(out: str, capsys: Said) -> None:

@@ -183,14 +183,13 @@ def test_a_missing_comparison_is_explained(spec: dict[str, Any], phase: str, ans
 
 def test_whoever_is_missing_wholly_or_in_part_is_named_with_the_reason() -> None:
     first = a_round(1, accepted("north"), accepted("south"), failed("west", "ConsentRefused"))
-    second = a_round(
-        2, accepted("north"), failed("west", "ConsentRefused"), spec={"spent": ["south"]}
-    )
+    spec = {"spent": ["south"], "contributions": {"new": ["west"], "resting": ["south"]}}
+    second = a_round(2, accepted("north"), failed("west", "ConsentRefused"), spec=spec)
     training = a_training(globalModel={"round": 2, "path": "p", "digest": "d"})
     words = read_card("who-took-part", training, [first, second])
-    assert "missing? west The model has updates from 2 of 3 participants." in words
-    assert "west contributed to no round: its owner refused." in words
-    assert "south missed 1 of 2 rounds: too little privacy budget was left." in words
+    assert "missing? west; south at the end The model of round 2 has updates from 2 of 3" in words
+    assert "west has no update in the model: its owner refused." in words
+    assert "south missed 1 round: too little privacy budget was left." in words
 
 
 def test_whoever_was_missing_at_the_end_is_in_the_headline() -> None:
@@ -200,14 +199,14 @@ def test_whoever_was_missing_at_the_end_is_in_the_headline() -> None:
     training = a_training(globalModel=model, missingAtEnd=["west"])
     words = read_card("who-took-part", training, [first, second])
     assert "missing? west at the end" in words
-    assert "west was missing at the end, and missed 1 of 2 rounds: its script failed." in words
+    assert "west missed 1 round: its script failed." in words
 
 
 def test_a_contribution_counts_after_its_round_has_been_deleted() -> None:
     last = a_round(9, accepted("north"), spec={"contributions": {"resting": ["south", "west"]}})
     training = a_training(rounds=9, globalModel={"round": 9, "path": "p", "digest": "d"})
     words = read_card("who-took-part", training, [last])
-    assert "Nobody The model has updates from 3 of 3 participants." in words
+    assert "Nobody The model of round 9 has updates from 3 of 3 participants." in words
 
 
 def test_a_training_without_protection_says_so() -> None:
@@ -277,10 +276,10 @@ def test_what_a_site_says_stays_text() -> None:
 
 def test_columns_that_are_empty_in_all_rows_are_left_out() -> None:
     training = a_training(spec=AT_SITES, phase="Training", round=1)
-    tasks = [{"name": "north", "state": "Invited", "failures": 1}]
+    tasks = [{"name": "north", "state": "Invited", "attempt": 2, "lastFailure": "Evicted: drained"}]
     records = [a_round(1, *tasks, {"name": "south", "state": "Invited"}, phase="Training")]
     tables = Page(page.render(training, records, [a_site("north")])).tables
-    assert tables["table-who"][0] == ["participant", "rounds", "accepted", "failed attempts"]
+    assert tables["table-who"][0] == ["participant", "rounds", "accepted", "lost attempts"]
     assert tables["table-now"][0] == ["Participant", "Task", "Stage"]
     assert tables["table-sites"][0] == ["site", "consent", "connection"]
 

@@ -167,7 +167,11 @@ def test_texts_of_participants_and_scripts_are_escaped(text: str) -> None:
     assert not any(name.startswith("on") for _, given in found.elements for name in given)
     said = found.figures["rounds"][0]["participants"][0]
     assert (said["name"], said["reason"], said["message"]) == (text, text, text)
-    assert [row[0] for row in found.tables["table-dropped"]][1:] == [text, "north"]
+    assert [row[0] for row in found.tables["table-dropped"]][1:] == [
+        text,
+        f"evaluation by {text}",
+        "north",
+    ]
 
 
 def test_the_policy_lets_nothing_run_but_the_script_of_the_page() -> None:
@@ -229,17 +233,19 @@ def test_a_training_that_does_not_continue_has_the_reason_at_the_top(phase: str)
 
 def test_losses_have_one_row_for_each_participant_and_reason() -> None:
     records = [
-        a_round(1, failed("west"), accepted("north", lastFailure="Evicted: node drained")),
+        a_round(
+            1, failed("west"), accepted("north", attempt=2, lastFailure="Evicted: node drained")
+        ),
         a_round(2, failed("west", message="it broke again"), accepted("north")),
         a_round(3, {"name": "north", "state": "Late"}, spec={"quarantined": {"west": 4}}),
     ]
     rows = read(a_training(), records).tables["table-dropped"]
     said = "missed too many rounds; excluded through round 4"
     assert rows[1:] == [
-        ["west", "failed", "1-2", "2", "ScriptFailed", "it broke again"],
-        ["north", "late", "3", "1", "Late", ""],
-        ["west", "quarantined", "3", "1", "Quarantined", said],
-        ["north", "retried", "1", "1", "Evicted", "node drained"],
+        ["west", "failed", "1-2", "2", "ScriptFailed", "4", "it broke again"],
+        ["north", "late", "3", "1", "Late", "1", ""],
+        ["west", "quarantined", "3", "1", "Quarantined", "0", said],
+        ["north", "retried", "1", "1", "Evicted", "1", "node drained"],
     ]
     strips = dict(read(a_training(), records).figures["strips"])
     assert strips == {"north": "AAL", "south": "...", "west": "FFQ"}

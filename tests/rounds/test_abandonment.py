@@ -11,7 +11,7 @@ from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.local import console
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.privacy import abandonment
-from fedoperator.rounds.status import training_status
+from fedoperator.rounds.status import setbacks, training_status
 from fedoperator.tracking import run_data
 from fedtrain.contract import Role
 from tests.support.rounds.resident_simulator import a_resident_cluster
@@ -245,7 +245,7 @@ def test_commands_and_metrics_show_an_abandoned_round():
     assert console.is_round_complete(cluster.round(2))
     assert "SetChanged" in console.format_round(cluster.round(2), cluster.training.spec)
     assert "SetChanged" in " ".join(describe.summarize(training, records, "", "digits", False))
-    assert list(describe.list_dropouts(cluster.training, records)) == []
+    assert list(setbacks.list_setbacks(cluster.training, records)) == []
     telemetry = OperatorMetrics()
     telemetry.set_training(
         ("a", "b"), TrainingSnapshot(status=training.status, records=tuple(records[-2:]))

@@ -14,6 +14,7 @@ from fedoperator.local import console
 from fedoperator.report.pages import page
 from fedoperator.report.text import activity
 from fedoperator.rounds.observed import Failure
+from fedoperator.rounds.status import setbacks
 from fedoperator.runtime import local_commands
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.verdicts import attendance
@@ -205,5 +206,5 @@ def test_a_spent_budget(clinic):
     assert "Left out" in study.owner.read("running")
     until(lambda: study.source.get_training().status.participants.failed == 1, 60)
     training = study.source.get_training()
-    (row,) = describe.list_dropouts(training, study.source.list_rounds(training))
-    assert row[:3] == (1, "north", "BudgetSpent")
+    (one,) = setbacks.list_setbacks(training, study.source.list_rounds(training))
+    assert (one.round, one.name, one.reason) == (1, "north", "BudgetSpent")

@@ -7,7 +7,7 @@ from fedoperator.api import reasons
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
-from fedtrain.contract import BUDGET_SPENT
+from fedtrain.contract import BUDGET_SPENT, Role
 
 _EXPLANATIONS = {
     "ConsentMissing": "its owner had not answered",
@@ -22,37 +22,68 @@ _EXPLANATIONS = {
     "SchemaMismatch": "its model has a different shape",
     "LabelsMismatch": "its labels differ from the others'",
 }
+_TASKS = {
+    Role.INIT: "initial model",
+    Role.OPEN: "opening",
+    Role.EVALUATE: "evaluation",
+    Role.PERSONALIZE: "fine-tuning",
+    Role.ALONE: "training alone",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Absence:
-    """A participant whose update a round lacks.
+    """A participant whose update a round lacks, or another task that has not gone smoothly.
 
     Attributes:
-        kind: One of declined, failed, late, rejected, dropped and quarantined.
+        kind: One of declined, failed, late, rejected, dropped and quarantined; or waiting for an
+            open task, and retried for one that has succeeded after a failure.
+        attempts: How many have ended without a result, for whatever reason.
     """
 
+    round: int
     name: str
     kind: str
     reason: str
     message: str
+    role: Role = Role.TRAIN
+    attempts: int = 0
+
+    @property
+    def is_update(self) -> bool:
+        return self.role is Role.TRAIN
+
+    @property
+    def task(self) -> str:
+        """`west`, `evaluation by west` or `aggregate`."""
+        if self.role in _TASKS and self.name:
+            return f"{_TASKS[self.role]} by {self.name}"
+        return self.name or str(self.role)
+
+    @property
+    def heading(self) -> str:
+        return self.kind if self.kind in ("waiting", "retried") else "missing"
+
+    @property
+    def is_trouble(self) -> bool:
+        """Whether a participant's result is lost, or held up by more than a transfer or a queue."""
+        passes = self.kind == "waiting" and reasons.has_trait(self.reason, reasons.Trait.PASSES)
+        return bool(self.name) and self.kind != "retried" and not passes
 
 
 def list_absences(spec: TrainingSpec, rnd: FederatedRound) -> list[Absence]:
     """Those who have lost their task, and those whom the round would have invited but for their
     quarantine or their spent budget. An abandoned round is nobody's absence."""
     lost = (p for p in rnd.status.participants if p.is_lost and p.reason != "RoundAbandoned")
-    found = [_judge_task(rnd, task) for task in lost]
-    excluded, spent = rnd.excluded, set(rnd.spec.spent)
+    found = [judge_task(rnd, task) for task in lost]
+    number, excluded, spent = rnd.spec.round, rnd.excluded, set(rnd.spec.spent)
     for name in _list_sampled(spec, rnd, {*excluded, *spent}):
         if name in spent:
-            message = "no round invites it any more"
-            found.append(Absence(name=name, kind="dropped", reason=BUDGET_SPENT, message=message))
+            kind, reason, message = "dropped", BUDGET_SPENT, "no round invites it any more"
         else:
+            kind, reason = "quarantined", "Quarantined"
             message = f"missed too many rounds; excluded through round {excluded[name]}"
-            found.append(
-                Absence(name=name, kind="quarantined", reason="Quarantined", message=message)
-            )
+        found.append(Absence(round=number, name=name, kind=kind, reason=reason, message=message))
     return found
 
 
@@ -77,14 +108,22 @@ def explain(reason: str) -> str:
     return _EXPLANATIONS.get(reason, reason)
 
 
-def _judge_task(rnd: FederatedRound, task: TaskStatus) -> Absence:
+def judge_task(rnd: FederatedRound, task: TaskStatus, role: Role = Role.TRAIN) -> Absence:
     reason = task.reason or task.state
     # An agent may call a withdrawal a refusal in the rounds after the one that it interrupted.
     if reason == "ConsentRefused" and task.name in (rnd.contributors or ()):
         reason = "ConsentWithdrawn"
-    kind = "declined" if task.is_declined else task.state.lower()
-    message = task.message or task.last_failure
-    return Absence(name=task.name, kind=kind, reason=reason, message=message)
+    # `failures` starts over whenever a round invites the participant again.
+    has_lost_last = task.is_lost or task.state == "Retrying"
+    return Absence(
+        round=rnd.spec.round,
+        name=task.name,
+        kind="declined" if task.is_declined else task.state.lower(),
+        reason=reason,
+        message=task.message or task.last_failure,
+        role=role,
+        attempts=task.attempt if has_lost_last else task.attempt - 1,
+    )
 
 
 def _list_sampled(spec: TrainingSpec, rnd: FederatedRound, left_out: set[str]) -> list[str]:

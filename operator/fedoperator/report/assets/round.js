@@ -38,7 +38,7 @@ function writeRound(round, undrawn) {
   const evaluations = new Map(round.evaluation.map((e) => [e.name, e]));
   const listed = round.participants.map((p) => [p, evaluations.get(p.name)]);
   const names = new Set(round.participants.map((p) => p.name));
-  listed.push(...round.evaluation.filter((e) => !names.has(e.name)).map((e) => [null, e]));
+  listed.push(...round.evaluation.filter((e) => e.reason || !names.has(e.name)).map((e) => [null, e]));
   listed.push(...round.steps.map(([what, work]) => [{ ...work, name: what }, null]));
   const keys = (of) => [...new Set(listed.flatMap(of))].sort();
   const trained = keys(([p]) => Object.keys((p && p.metrics) || {}));

@@ -8,10 +8,11 @@ from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import truncate
-from fedoperator.report.data import curves, dropouts, participants, timing
+from fedoperator.report.data import curves, participants, timing
 from fedoperator.report.data.curves import Curve
-from fedoperator.report.data.dropouts import Dropout
 from fedoperator.report.data.participants import Row
+from fedoperator.rounds.status.setbacks import list_setbacks
+from fedoperator.verdicts.attendance import Absence
 from fedoperator.verdicts.result import (
     ModelScores,
     Result,
@@ -48,7 +49,7 @@ class ReportData:
     budget: tuple[Curve, ...]
     updates: tuple[Curve, ...]
     rows: tuple[Row, ...]
-    dropouts: tuple[Dropout, ...]
+    setbacks: tuple[Absence, ...]
     max_participants: int
     """Maximum number of participants that the page shows one by one for a round."""
     defers_numbers: bool = False
@@ -71,6 +72,7 @@ def collect(training: Training, records: Sequence[FederatedRound]) -> ReportData
     measured, left_out = curves.metric_curves(spec, trained, find_initial(training, headline))
     score = names[0] if names else ""
     each = 12 + 2 * len(names)
+    setbacks = tuple(list_setbacks(training, shown))
     return ReportData(
         training=training,
         records=shown,
@@ -82,8 +84,8 @@ def collect(training: Training, records: Sequence[FederatedRound]) -> ReportData
         omitted_metrics=left_out,
         budget=tuple(curves.budget_curves(training, trained)),
         updates=tuple(curves.update_curves(trained)),
-        rows=tuple(participants.build_rows(spec, trained, score)),
-        dropouts=tuple(dropouts.collect(spec, trained)),
+        rows=tuple(participants.build_rows(spec, trained, setbacks, score)),
+        setbacks=setbacks,
         max_participants=max(_MIN_PARTICIPANTS, MAX_VALUES // (each * max(len(shown), 1))),
     )
 

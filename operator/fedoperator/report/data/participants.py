@@ -1,6 +1,7 @@
 """Builds a table row for each participant, with the participant's results in all rounds."""
 
 import statistics
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
@@ -36,60 +37,53 @@ class Row:
     invited: int
     accepted: int
     missed: int
-    retried: int
+    lost_attempts: int
     samples: int | None
     weight: float | None
     seconds: float | None
-    score: float | None
-    """The metric `ReportData.score` in the participant's latest evaluation."""
+    score: float | str | None
+    """The metric `ReportData.score` in the participant's latest evaluation, or why that failed."""
 
 
-def build_rows(spec: TrainingSpec, records: Sequence[FederatedRound], score: str) -> list[Row]:
+def build_rows(
+    spec: TrainingSpec, trained: Sequence[FederatedRound], setbacks: Sequence[Absence], score: str
+) -> list[Row]:
     """The rows of all participants in the order of the spec, then of removed participants."""
-    trained = [record for record in records if record.spec.round]
-    invited = [{p.name: p for p in record.status.participants} for record in trained]
-    out = [{a.name: a for a in attendance.list_absences(spec, record)} for record in trained]
+    invited = {rnd.spec.round: {p.name: p for p in rnd.status.participants} for rnd in trained}
     gaps = attendance.find_gaps(spec, trained)
-    evaluated = [{e.name: e for e in record.status.evaluation} for record in trained]
-    here = [p.name for p in spec.participants]
-    gone = sorted({name for found in invited for name in found} - set(here))
-    return [
-        _row(name, invited, out, evaluated, score, len(gaps.get(name, ())))
-        for name in (*here, *gone)
-    ]
+    kinds, lost_attempts = {}, Counter[str]()
+    for one in setbacks:
+        if one.is_update:
+            kinds[one.round, one.name] = one.kind
+            lost_attempts[one.name] += one.attempts
+    scores: dict[str, float | str] = {}
+    for task in (task for rnd in trained for task in rnd.status.evaluation):
+        if task.is_lost or score in task.metrics:
+            scores[task.name] = task.metrics.get(score, task.reason or task.state)
+    gone = sorted({name for tasks in invited.values() for name in tasks} - spec.by_name.keys())
+    rows = []
+    for name in (*(one.name for one in spec.participants), *gone):
+        mine = [tasks[name] for tasks in invited.values() if name in tasks]
+        accepted = [task for task in mine if task.state == "Accepted"]
+        weights = [task.weight for task in accepted if task.weight is not None]
+        seconds = [task.seconds for task in accepted if task.seconds is not None]
+        row = Row(
+            name=name,
+            strip="".join(_letter(invited[n].get(name), kinds.get((n, name))) for n in invited),
+            invited=len(mine),
+            accepted=len(accepted),
+            missed=len(gaps.get(name, ())),
+            lost_attempts=lost_attempts[name],
+            samples=accepted[-1].samples if accepted else None,
+            weight=statistics.fmean(weights) if weights else None,
+            seconds=statistics.fmean(seconds) if seconds else None,
+            score=scores.get(name),
+        )
+        rows.append(row)
+    return rows
 
 
-def _row(
-    name: str,
-    invited: Sequence[Mapping[str, TaskStatus]],
-    out: Sequence[Mapping[str, Absence]],
-    evaluated: Sequence[Mapping[str, TaskStatus]],
-    score: str,
-    missed: int,
-) -> Row:
-    mine = [found[name] for found in invited if name in found]
-    accepted = [a for a in mine if a.state == "Accepted"]
-    weights = [a.weight for a in accepted if a.weight is not None]
-    seconds = [a.seconds for a in accepted if a.seconds is not None]
-    scores = [found[name].metrics.get(score) for found in evaluated if name in found]
-    return Row(
-        name=name,
-        strip="".join(
-            _letter(found.get(name), left.get(name))
-            for found, left in zip(invited, out, strict=True)
-        ),
-        invited=len(mine),
-        accepted=len(accepted),
-        missed=missed,
-        retried=sum(a.failures for a in mine),
-        samples=accepted[-1].samples if accepted else None,
-        weight=statistics.fmean(weights) if weights else None,
-        seconds=statistics.fmean(seconds) if seconds else None,
-        score=next((value for value in reversed(scores) if value is not None), None),
-    )
-
-
-def _letter(task: TaskStatus | None, absence: Absence | None) -> str:
-    if absence is not None:
-        return _LETTER_BY_KIND[absence.kind]
+def _letter(task: TaskStatus | None, kind: str | None) -> str:
+    if kind in _LETTER_BY_KIND:
+        return _LETTER_BY_KIND[kind]
     return "." if task is None else _LETTERS.get(task.state, "o")

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from datetime import datetime
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
@@ -32,6 +33,7 @@ def render(
     is_active: bool = True,
     sites_error: str = "",
     commands: Commands | None = None,
+    now: datetime | None = None,
 ) -> str:
     """Render the report from the training's FederatedRounds, given in any order.
 
@@ -39,6 +41,7 @@ def render(
         live: Adds Suspend or Resume, and keeps the page up to date.
         is_active: Whether an operator or a `fedtrain run` works on the training.
         sites_error: Why `sites` is empty although the training has sites.
+        now: The time to which running clocks count; by default, that of the status.
     """
     figures = page_data.collect(training, records)
     if live and live.is_opening and len(records) > _FEW_ROUNDS:
@@ -47,7 +50,8 @@ def render(
     steps = next_steps.decide(training, obstacles, sites, is_active=is_active)
     buttons = Raw(forms.render_suspend(live, training)) if live and is_active else None
     badge = state.render_badge(training, figures.result, is_active=is_active)
-    parts = list(_list_sections(figures, sites, sites_error, is_active))
+    view = activity.describe(training, figures.records, now, sites) if is_active else None
+    parts = list(_list_sections(figures, sites, sites_error, view))
     if training.spec.only_evaluates:
         heading, scores = "Scores", sections.render_scores(figures)
     else:
@@ -83,11 +87,10 @@ def _render_answers(figures: ReportData) -> Raw:
 
 
 def _list_sections(
-    figures: ReportData, sites: Sequence[SiteView], sites_error: str, is_active: bool
+    figures: ReportData, sites: Sequence[SiteView], sites_error: str, now: activity.View | None
 ) -> Iterator[tuple[str, str, Raw]]:
     """The id, title and content of each section."""
     training = figures.training
-    now = activity.describe(training, figures.records, None, sites) if is_active else None
     if now is not None:
         yield "now", "Now", state.render_activity(training, now)
     if sites:
@@ -116,6 +119,7 @@ def _list_details(figures: ReportData) -> Iterator[tuple[str, str, Raw]]:
     yield "labels", by_label.TITLE, sections.render_labels(figures)
     if has_rounds and figures.trained:
         yield "who", "Participants", sections.render_participants(figures)
+    if has_rounds or figures.setbacks:
         yield "dropped", "Dropouts and retries", sections.render_dropouts(figures)
     if has_rounds:
         is_tuned = figures.training.spec.fine_tune is not None

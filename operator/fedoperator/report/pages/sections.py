@@ -4,13 +4,16 @@ from collections.abc import Container, Iterator, Sequence
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.common.formatting import format_ranges
-from fedoperator.report.data import dropouts, timing
+from fedoperator.report.data import timing
 from fedoperator.report.data.page_data import MAX_ROUNDS, ReportData
 from fedoperator.report.html import markup
 from fedoperator.report.html.markup import Cell, Code, Exact, Raw
 from fedoperator.report.text import baselines_table, result_text, scores_table
 from fedoperator.verdicts import by_label
+from fedoperator.verdicts.attendance import Absence
 from fedtrain.common.sizes import format_bytes
+
+_MAX_DROPOUTS = 300
 
 
 def render_baselines(figures: ReportData) -> Raw:
@@ -93,7 +96,7 @@ def _seconds(value: float | None) -> Cell:
 
 def render_participants(figures: ReportData) -> Raw:
     """One row per participant, with a strip that shows its state in each round."""
-    headers = ["participant", "rounds", "accepted", "missed#", "failed attempts#", "samples#"]
+    headers = ["participant", "rounds", "accepted", "missed#", "lost attempts#", "samples#"]
     headers += ["weight, mean#", "seconds, mean#"]
     headers += [f"{figures.score}, last#"] if figures.score else []
     rows: list[list[Cell]] = []
@@ -103,12 +106,13 @@ def render_participants(figures: ReportData) -> Raw:
             Raw(f'<span class="strip" data-strip="{index}" data-keep></span>'),
             f"{row.accepted}/{row.invited}",
             row.missed or None,
-            row.retried or None,
+            row.lost_attempts or None,
             row.samples,
             Exact(row.weight),
             Exact(row.seconds),
         ]
-        rows.append(cells + ([Exact(row.score)] if figures.score else []))
+        last = row.score if isinstance(row.score, str) else Exact(row.score)
+        rows.append([*cells, last] if figures.score else cells)
     note = (
         "Samples are from the last accepted round; weight and seconds are averaged over "
         "accepted rounds"
@@ -126,17 +130,22 @@ def render_participants(figures: ReportData) -> Raw:
 
 
 def render_dropouts(figures: ReportData) -> Raw:
-    """A table of missing updates and failed attempts, by participant, with reasons."""
-    if not figures.dropouts:
-        return markup.note("None so far: every requested update was aggregated.")
-    headers = ["participant", "outcome", "rounds", "times#", "reason", "last message"]
-    rows: list[list[Cell]] = [
-        [one.name, one.kind, format_ranges(one.rounds), len(one.rounds), one.reason, one.message]
-        for one in figures.dropouts[: dropouts.MAX_ROWS]
-    ]
-    left_out = len(figures.dropouts) - len(rows)
-    more = f" {left_out} less frequent rows are omitted." if left_out else ""
-    notes = f"Retried: an attempt failed, and a later one succeeded.{more}"
+    """A row for each task, outcome and reason; the most frequent first, and retries last."""
+    groups: dict[tuple[str, str, str], list[Absence]] = {}
+    for one in figures.setbacks:
+        groups.setdefault((one.task, one.kind, one.reason), []).append(one)
+    if not groups:
+        return markup.note("None so far: no task was lost or retried, and none is held up.")
+    ranked = sorted(groups, key=lambda key: (key[1] == "retried", -len(groups[key]), key))
+    rows: list[list[Cell]] = []
+    for task, kind, reason in ranked[:_MAX_DROPOUTS]:
+        own = groups[task, kind, reason]
+        rounds, attempts = format_ranges([one.round for one in own]), sum(a.attempts for a in own)
+        rows.append([task, kind, rounds, len(own), reason, attempts, own[-1].message])
+    headers = ["who", "outcome", "rounds", "times#", "reason", "lost attempts#", "last message"]
+    notes = "Lost attempts include those that a deadline or a suspension has cut short."
+    if left_out := len(groups) - len(rows):
+        notes += f" {left_out} less frequent rows are omitted."
     return markup.table("table-dropped", "Dropouts by participant and reason", headers, rows, notes)
 
 

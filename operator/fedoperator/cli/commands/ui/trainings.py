@@ -1,6 +1,7 @@
 """The coordinator's pages and buttons. Methods block, and raise UsageError."""
 
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
 
 from fedoperator.client import site_reader, suspension
 from fedoperator.client.export_command import build_commands
@@ -58,6 +59,7 @@ class Trainings:
             is_active=is_active,
             sites_error=sites_error,
             commands=build_commands(training, given, self.flags),
+            now=datetime.now(UTC),
         )
 
     def set_suspended(self, name: str, suspend: bool) -> str:
