@@ -1,6 +1,8 @@
 """Runs trainings whose layers or models stay with their participant, and one with a separate
 evaluator."""
 
+import re
+import shlex
 from pathlib import Path
 from typing import Any
 
@@ -8,6 +10,7 @@ import numpy as np
 import pytest
 from safetensors import numpy as safetensors
 
+from fedoperator.cli import main
 from tests.support.tiers import for_release
 
 pytestmark = pytest.mark.processes
@@ -80,7 +83,9 @@ def tensors_below(folder: Path) -> set[str]:
     return {name for file in files for name in safetensors.load_file(file)}
 
 
-def test_local_layers_are_not_sent_and_the_last_phase_reports_both_metrics(apart: Any) -> None:
+def test_local_layers_are_not_sent_and_the_last_phase_reports_both_metrics(
+    apart: Any, monkeypatch: Any
+) -> None:
     apart.of({}, rounds=1, evaluation={}, parameters={"steps": 5})
     apart.change(
         participants=with_scratch(),
@@ -104,6 +109,11 @@ def test_local_layers_are_not_sent_and_the_last_phase_reports_both_metrics(apart
         model = safetensors.load_file(folder / "model.safetensors")
         assert model["head"][0] == pytest.approx(offset, abs=0.1)
         assert not np.allclose(model["w"], safetensors.load_file(apart.model)["w"], atol=1e-9)
+    (command,) = re.findall(r"fedtrain (export .* --adapted b)$", result.stdout, re.MULTILINE)
+    monkeypatch.chdir(apart.folder)
+    words = shlex.split(command)
+    assert main.main(words) == 0
+    np.testing.assert_equal(safetensors.load_file(Path(words[2], "model.safetensors")), model)
 
 
 @for_release

@@ -68,6 +68,7 @@ def test_quiet_prints_only_the_result(federation: Any) -> None:
         "model",
         "digest",
         "curves and details",
+        "a page to pass on",
         "Use the shared model",
     ]
     assert command.startswith("  fedtrain export ")

@@ -163,9 +163,24 @@ def test_whoever_did_better_alone_is_pointed_out(metric: str, loser: str) -> Non
     ]
     rows.append({"name": "east", "together": {metric: 0.9}})
     words = read_card("gain", a_training(spec=ALONE, baselines={"round": 3, "participants": rows}))
-    assert f"1 of 3 participants gained (significance not tested) Better alone: {loser}." in words
+    assert "1 of 4 participants gained (significance not tested); 1 without a verdict" in words
+    assert f"Better alone: {loser}." in words
     assert "Too close to tell: west." in words
     assert "Could not be compared: east." in words
+
+
+def test_every_member_has_a_verdict_and_the_card_is_not_green_while_one_lacks_it() -> None:
+    scores = {"alone": {"accuracy": 0.2}, "together": {"accuracy": 0.9}}
+    records = {"alone": 100, "together": 100}
+    names = [f"clinic-{number}" for number in range(30)]
+    rows = [{"name": name, "records": records, **scores} for name in names]
+    rows.append({"name": "west", "together": {"accuracy": 0.9}})
+    shown = Page(
+        page.render(a_training(spec=ALONE, baselines={"round": 3, "participants": rows}), [])
+    )
+    listed = [row[0] for key in ("table-gain", "table-gain-more") for row in shown.tables[key][1:]]
+    assert sorted(listed) == sorted([*names, "all together"])
+    assert ("article", {"class": "card plain", "id": "gain"}) in shown.elements
 
 
 @pytest.mark.parametrize(

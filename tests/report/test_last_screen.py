@@ -13,10 +13,13 @@ from fedoperator.cli import main
 from fedoperator.client.export_command import build_commands
 from fedoperator.local import console
 from fedoperator.report.answers import result as result_answer
+from fedoperator.report.html.forms import Live
 from fedoperator.report.pages import page
 from fedoperator.report.text import result_text
-from fedoperator.report.text.closing_advice import HAS_LOST, Commands
+from fedoperator.report.text.closing_advice import HAS_LOST, Commands, format_choice
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.verdicts.fine_tuned import OwnScores
+from fedoperator.verdicts.gain import judge_all
 from fedoperator.verdicts.result import find_result
 from fedtrain.contract import Role
 from tests.support.reports import Page
@@ -85,6 +88,36 @@ def test_a_shared_model_that_lost_is_not_recommended(shared, alone):
     for said in (show(cluster), read_page(cluster)):
         assert HAS_LOST in said
         assert not re.search("fedtrain (export|predict)", said)
+
+
+def test_an_untested_metric_stands_beside_the_command_and_does_not_withhold_it():
+    alone, shared = {"accuracy": 1.0, "macro_f1": 1.0}, {"accuracy": 16 / 17, "macro_f1": 0.9}
+    rows = {"north": OwnScores(alone=alone, together=shared, records={"alone": 17, "together": 17})}
+    training = finish([0.1, 0.9]).training
+    *_, objection, title, command = format_choice(training, rows, judge_all(rows, None), COMMANDS)
+    assert "north, macro_f1 0.9 against 1 alone" in objection
+    assert [title, command] == ["Use the shared model:", f"  {EXPORT}"]
+
+
+def test_a_fine_tuned_model_that_went_with_its_pod_has_no_command():
+    cluster = finish([0.1, 0.8], tuned={"south": 0.98}, **TUNED)
+    on_cluster = Commands(source="digits", out="model", is_local=False)
+    said = console.format_result(cluster.training, None, cluster.round(1), commands=on_cluster)
+    assert "south has no scratch claim" in said
+    assert "--adapted" not in said
+
+
+def test_both_the_last_screen_and_the_live_page_say_how_to_pass_the_result_on():
+    cluster = finish([0.1, 0.9])
+    assert "fedtrain report out\n" in show(cluster)
+    live = page.render(cluster.training, [], live=Live(root="/token/"), commands=COMMANDS)
+    assert "fedtrain report out" in Page(live).words
+
+
+def test_means_of_evaluators_without_samples_are_not_called_weighted():
+    words = read_page(finish([0.1, 0.9], records=1))
+    assert "Unweighted mean" in words
+    assert "Means are weighted" not in words
 
 
 def read_page(cluster):

@@ -80,5 +80,9 @@ def test_a_test_set_with_the_same_scores_is_a_copy_that_adds_no_evidence(differe
     north = replace(NORTH, together={"accuracy": 0.3, "loss": 1, "seconds": 5})
     west = replace(north, together=north.together | difference)
     pooled = pool([north, west, SOUTH], MEANS)
-    expected = (400, 500**2 / (100 * 2**2 + 300)) if is_copy else (500, 500)
+    expected = (500, 500**2 / (100 * 2**2 + 300)) if is_copy else (500, 500)
     assert (pooled.records["together"], pooled.find_size("together", "accuracy")) == expected
+
+
+def test_only_a_test_set_that_everybody_has_is_counted_once():
+    assert pool([NORTH, NORTH, NORTH], MEANS).records["together"] == NORTH.records["together"]

@@ -52,3 +52,11 @@ def test_a_participant_whose_fine_tuning_did_harm_is_told():
     (line,) = model_choice.list_advice(rows, None)
     assert "south" in line
     assert "north" not in line
+
+
+def test_an_untested_metric_stands_beside_a_tested_lead_and_does_not_overrule_it():
+    own = score(together=0.23, adapted=0.84)
+    own.together["macro_f1"], own.adapted["macro_f1"] = 0.5, 0.4
+    advice = model_choice.describe_lead("south", own, None)
+    assert "should take" in advice
+    assert "macro_f1 0.4 against 0.5" in advice

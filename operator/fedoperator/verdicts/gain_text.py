@@ -76,6 +76,7 @@ def describe_constant(found: ConstantAnswer) -> str:
 def summarize(gains: Gains, over: str = "") -> str:
     """`2 of 3 participants gained`. Without the baseline Alone, only a loss can be known."""
     found = gains.participants.values()
+    unknown = f"; {len(gains.unknown)} without a verdict" if gains.unknown else ""
     if all(one.verdict is Verdict.WORSE_THAN_BEFORE for one in found):
         counted = list(found)
         text = f"Worse than before training for {pluralize(len(found), 'participant')}"
@@ -86,19 +87,26 @@ def summarize(gains: Gains, over: str = "") -> str:
         counted = list(found)
         text = "Too close to tell" + (f" who gained{over}" if over else "")
         if gains.overall and gains.overall.verdict is not Verdict.TOO_CLOSE:
-            return f"{text} for each participant; {ALL}: {name_verdict(gains.overall)}"
+            return f"{text} for each participant; {ALL}: {name_verdict(gains.overall)}{unknown}"
         if any(one and one.is_withheld for one in (*found, gains.overall)):
-            return f"{text}, because {_WITHHELD}"
+            return f"{text}, because {_WITHHELD}{unknown}"
         if gains.overall and gains.overall.records:
             text += f" on {gains.overall.records:,} test records"
     else:
         counted = [one for one in found if one.verdict is Verdict.GAINED]
-        text = f"{len(counted)} of {pluralize(len(found), 'participant')} gained{over}"
+        everybody = pluralize(len(found) + len(gains.unknown), "participant")
+        text = f"{len(counted)} of {everybody} gained{over}"
     counted = counted or list(found)
     if untested := sum(one.interval is None for one in counted):
         some = f"(significance not tested for {untested})"
         text += f" {NOT_TESTED if untested == len(counted) else some}"
-    return text
+    return text + unknown
+
+
+def list_objections(gains: Gains) -> list[str]:
+    """What untested metrics say against the shared model, to be shown beside its command."""
+    found = [(name, one.objection) for name, one in gains.participants.items()]
+    return [f"For {name}, {_describe_scores(one)} {NOT_TESTED}." for name, one in found if one][:5]
 
 
 def list_rows(gains: Gains, limit: int) -> list[tuple[str, Gain]]:

@@ -23,7 +23,7 @@ def find_lead(own: OwnScores, goal: Goal) -> Gain | None:
         records["alone"] = records["together"]
     pair = Measured(initial=own.initial, alone=own.together, together=own.adapted, records=records)
     found = gain.judge(pair, goal)
-    if found is None or found.rival != "alone" or not found.is_ahead or found.objection:
+    if found is None or found.rival != "alone" or not found.is_ahead:
         return None
     before = gain.compare(pair, found.criterion, "initial")
     return None if before and before.is_behind else found
@@ -48,6 +48,9 @@ def describe_lead(name: str, own: OwnScores, goal: Goal) -> str:
     text += f": {lead.criterion.metric} {scores}"
     if lead.interval is None:
         text += f" {gain_text.NOT_TESTED}"
+    if (main := lead.objection) is not None:
+        scores = f"{main.together:.4g} against {main.other:.4g}"
+        text += f", but {main.criterion.metric} {scores} {gain_text.NOT_TESTED}"
     # The answers of Alone were paired with those of the shared model, not with these.
     unpaired = Measured(alone=select_scores(own.alone), together=own.adapted)
     alone = gain.compare(unpaired, lead.criterion, "alone")

@@ -68,7 +68,7 @@ class SiteView(Protocol):
 
 def list_losers(gains: Gains) -> list[str]:
     """The participants against whose use of the shared model a verdict speaks."""
-    return [name for name, one in gains.participants.items() if one.is_worse or one.objection]
+    return [name for name, one in gains.participants.items() if one.is_worse]
 
 
 def has_lost(gains: Gains) -> bool:

@@ -7,6 +7,8 @@ import pytest
 
 from benchmarks.harness.coordinator import until
 from devcluster.ports import free_ports
+from fedoperator.cli import main
+from fedoperator.runtime.gateway.gateway_process import KEYS_FILE
 from fedoperator.sites.agent import joining
 from tests.support.sites.invitations import a_manifest, invite
 from tests.support.sites.owner_page import read_text
@@ -40,3 +42,16 @@ def test_one_link_names_who_has_not_joined_and_then_shows_the_training(tmp_path,
         run.press_ctrl_c()
         assert run.ends() == 130
     assert run.text.count("your page is at") == 1
+
+
+@pytest.mark.parametrize("command", ["describe", "report"])
+def test_commands_say_that_the_run_waits_for_its_sites(command, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "out").mkdir()
+    (tmp_path / "out" / KEYS_FILE).write_text('{"north": []}')
+    assert main.main([command, "out"]) == 1
+    (suggested,) = re.findall(
+        "once its sites have joined.*`fedtrain (.*)`", capsys.readouterr().err
+    )
+    assert main.main(suggested.split()) == 0
+    assert "north" in capsys.readouterr().out

@@ -1,8 +1,7 @@
 """Saves the model of `personalization.fineTune` on the participant's scratch volume.
 
-A model with text files, such as a config and a tokenizer, is laid out like a global model, so that
-`fedtrain export` takes its folder. An adapter is also saved under the names that PEFT looks for, so
-that a server can mount the folder as it is.
+The model is laid out like a global model, so that `fedtrain export` takes its folder. An adapter is
+also saved under the names that PEFT looks for, so that a server can mount the folder as it is.
 """
 
 import json
@@ -57,7 +56,7 @@ class FineTunedModel:
                 for start, tile in self._read_tiles(spec.name):
                     file.write(spec.name, start, tile)
             digest = file.digest()
-        if self._texts and (origin := self._store.read_manifest()) is not None:
+        if (origin := self._store.read_manifest()) is not None:
             for name, text in self._describe(origin, digest, file.size).items():
                 (folder / name).write_text(text, encoding="utf-8", newline="")
         if CONFIG_FILE in self._texts:

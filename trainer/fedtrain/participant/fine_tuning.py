@@ -36,9 +36,7 @@ class FineTuneSession(Session):
             final = replace(
                 submission, metrics=after.metrics, samples=after.samples, counts=after.counts
             )
-            model = None
-            if self.files or self.weights.sharded:
-                model = FineTunedModel(self.store, self.layers.all_weights, self.files, self.ranks)
+            model = FineTunedModel(self.store, self.layers.all_weights, self.files, self.ranks)
             receipt = self.ranks.on_rank_zero(lambda: self._publish_personal(final, before, model))
             self.report_done(task, receipt)
             self.published = True
@@ -48,7 +46,7 @@ class FineTuneSession(Session):
         yield from self._run_round(rnd)
 
     def _publish_personal(
-        self, submission: Submission, before: Submission, model: FineTunedModel | None
+        self, submission: Submission, before: Submission, model: FineTunedModel
     ) -> str:
         metrics = {"before": before.metrics, "after": submission.metrics}
         self.layers.publish(self.store.round_state(), metrics, model)

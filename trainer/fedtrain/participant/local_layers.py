@@ -177,11 +177,11 @@ class LocalLayers:
         self,
         round_state: RoundState,
         metrics: Mapping[str, Mapping[str, float]],
-        model: SavedTensors | None = None,
+        model: SavedTensors,
     ) -> None:
         """Save the fine-tuned models on the participant's scratch volume, and remove older models.
 
-        `model` writes the main one, instead of just its tensors. Raises TryAgain (StateNotSaved).
+        `model` writes the main one. Raises TryAgain (StateNotSaved).
         """
-        models = model or LocalTensors(self.all_weights, None, MODEL_FILE), self._personal_tensors
+        models = model, self._personal_tensors
         round_state.publish_personal([one for one in models if one is not None], metrics)

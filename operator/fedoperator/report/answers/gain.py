@@ -10,12 +10,12 @@ from fedoperator.report.html import markup, widgets
 from fedoperator.report.html.markup import Cell, Raw
 from fedoperator.report.text import baselines_table, origin
 from fedoperator.verdicts import gain_text, model_choice
-from fedoperator.verdicts.gain import Gains, Verdict
+from fedoperator.verdicts.gain import Gain, Gains, Verdict
 from fedoperator.verdicts.remedies import may_add_alone
 
 _TITLE = "Who gained over training alone?"
 _ALONE = "“Alone” is the same initial model, trained by one participant on its own data only."
-_MAX_ROWS = 8
+_MAX_ROWS = 12
 
 
 def render(training: Training, records: Sequence[FederatedRound] = ()) -> Raw:
@@ -37,15 +37,19 @@ def render(training: Training, records: Sequence[FederatedRound] = ()) -> Raw:
         return widgets.card(
             _TITLE, widgets.answer(headline, why), *advice, markup.note(meaning), key="gain"
         )
-    notes = " ".join([*gain_text.list_notes(gains, _MAX_ROWS), meaning])
+    notes = " ".join([*gain_text.list_notes(gains, len(gains.participants)), meaning])
+    tone = gain_text.choose_tone(gains.participants.values())
+    more = list(gains.participants.items())[_MAX_ROWS:]
+    rest = _render_table("table-gain-more", more, baselines.round)
     headline = gain_text.summarize(gains, " over continuing alone" if is_continued else "")
     return widgets.card(
         _TITLE,
         widgets.answer(headline, _summarize(gains)),
-        _render_table(gains, baselines.round),
+        _render_table("table-gain", gain_text.list_rows(gains, _MAX_ROWS), baselines.round),
+        markup.collapsible(pluralize(len(more), "more participant"), rest) if more else None,
         *advice,
         markup.element("p", widgets.prose(notes), class_="note"),
-        tone=gain_text.choose_tone(gains.participants.values()),
+        tone="plain" if tone == "good" and gains.unknown else tone,
         key="gain",
     )
 
@@ -60,14 +64,14 @@ def _summarize(gains: Gains) -> str:
     return " ".join([*sentences, f"Judged by {join_names(criteria, 3)}."])
 
 
-def _render_table(gains: Gains, number: int) -> Raw:
+def _render_table(key: str, listed: Sequence[tuple[str, Gain]], number: int) -> Raw:
     rows: list[list[Cell]] = []
-    for name, one in gain_text.list_rows(gains, _MAX_ROWS):
+    for name, one in listed:
         badge = widgets.badge(gain_text.name_verdict(one), gain_text.choose_tone([one]))
         evidence = markup.element("small", gain_text.describe_evidence(one))
         rows.append([name, markup.join([badge, evidence], " ")])
     caption = f"The shared model after {pluralize(number, 'round')}, on each one's own data"
-    return markup.table("table-gain", caption, ["participant", "verdict"], rows)
+    return markup.table(key, caption, ["participant", "verdict"], rows)
 
 
 def _explain_absence(training: Training) -> tuple[str, str]:

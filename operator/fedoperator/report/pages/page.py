@@ -56,8 +56,13 @@ def render(
         heading, scores = "Scores", sections.render_scores(figures)
     else:
         heading, scores = "Round by round", plots.render_progress(figures)
+    sharing = None
+    if live and commands:
+        text = f"This link carries your rights. To pass the page on, run `{commands.report}`."
+        sharing = element("p", widgets.prose(text), class_="note")
     body = [
         state.render(figures, steps, commands, buttons, is_active=is_active),
+        sharing,
         widgets.section("good", heading, scores),
         _render_answers(figures),
         *(widgets.section(key, title, inside) for key, title, inside in parts),
