@@ -2464,6 +2464,12 @@ spec:
                     type: string
                     description: 'Gateway: the agent cannot reach it. Training: the gateway no longer
                       lists the training.'
+                  problem:
+                    maxLength: 2048
+                    title: text
+                    type: string
+                    description: Why a task cannot start or send its result, if that will not pass
+                      by itself.
                   missedRound:
                     type: integer
                     description: The last round that the agent has seen end without the site's update.

@@ -207,6 +207,9 @@ class SiteActivity(StatusModel):
     lacks: Literal["Gateway", "Training"] | None = None
     """Gateway: the agent cannot reach it. Training: the gateway no longer lists the training."""
 
+    problem: MessageText | None = None
+    """Why a task cannot start or send its result, if that will not pass by itself."""
+
     missed_round: int | None = None
     """The last round that the agent has seen end without the site's update."""
 

@@ -50,7 +50,7 @@ class FolderSite(Site):
         consents = [
             file.consent.with_status(activity=running.get(file.consent.name)) for file in files
         ]
-        return Snapshot(self, consents, errors)
+        return Snapshot(self, consents, errors, running.get(activity_file.WHOLE_SITE))
 
     def save(self, name: str, spec: ConsentSpec) -> None:
         self._consents.save(name, spec)

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent_status import SiteActivity
 from fedoperator.runtime.data_check import Reader
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records import new_data, other_limits
@@ -22,6 +23,14 @@ class Snapshot:
     site: Site
     consents: list[Consent]
     errors: dict[str, str]
+    activity: SiteActivity | None = None
+    """That of the whole site, where its agent has a place for that besides the consents."""
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the agent says that it has no connection to the coordinator."""
+        shown = (self.activity, *(consent.status.activity for consent in self.consents))
+        return any(one is not None and one.lacks == "Gateway" for one in shown)
 
 
 class Site(ABC):

@@ -66,7 +66,7 @@ def to_json(snapshot: Snapshot) -> dict[str, Any]:
 
 def _describe_agent(snapshot: Snapshot, folder: RunDir) -> _Fields:
     state = "running" if folder.is_locked else "not running; `fedtrain site run` starts it"
-    yield "Agent", state
+    yield "Agent", f"{state}, without a connection" if snapshot.is_cut_off else state
     if file_status.exists(folder.root / LOG_FILE):
         yield "Log", str(folder.root / LOG_FILE)
     for path in final_models.list_results(folder.root):
@@ -109,7 +109,7 @@ def suggest_use(folder: Path, result: final_models.StoredResult) -> str:
         return ""
     out = shlex.quote(choose_folder(folder.name))
     commands = closing_advice.Commands(source=shlex.quote(str(folder)), out=out)
-    return commands.export() if result.recipe is None else commands.predict
+    return commands.export() if result.recipe is None else f"{commands.predict} > {out}.csv"
 
 
 def _describe_consent(snapshot: Snapshot, consent: Consent) -> _Fields:
@@ -151,7 +151,8 @@ def _describe_consent(snapshot: Snapshot, consent: Consent) -> _Fields:
         yield "Warning", "" if blocked_by else roster_check.describe_mismatch(consent) or ""
     when = " (when the agent last ran)" if site.is_stopped else ""
     yield from (("Blocked by", line + when) for line in blocked_by)
-    yield "Waiting for", (status.waiting or "") if is_waiting and is_allowed else ""
+    held_by = status.waiting or (shown and shown.problem) or ""
+    yield "Waiting for", held_by if is_waiting and is_allowed else ""
     if is_waiting and (blocked_by or not is_allowed) and not consent.is_refused:
         remedy = "fix the problem above, or run " if blocked_by else ""
         yield "Next step", f"{remedy}fedtrain consent {consent.name} {site.flags}"

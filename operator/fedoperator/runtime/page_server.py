@@ -11,7 +11,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.runtime import processes
 from fedoperator.runtime.run_directory import RunDir
 
-_GRACE = 10.0
+_GRACE = 20.0  # the server first lets open pages fetch the end
 
 
 @contextlib.contextmanager
@@ -19,7 +19,7 @@ def serve(folder: RunDir) -> Iterator[str]:
     """Serve the folder's page while the block runs. Yields a line with the link, which must stay
     out of log files, because it lets anybody act for the user. Raises UsageError."""
     with subprocess.Popen(
-        [sys.executable, "-P", "-m", "fedoperator.cli", "ui", f"--out={folder.root}"],
+        [sys.executable, "-P", "-m", "fedoperator.cli", "ui", "--attached", f"--out={folder.root}"],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         text=True,

@@ -50,6 +50,18 @@ def test_the_menus_have_the_columns_of_a_file_with_semicolons(page, tmp_path):
     assert 'value="Anliegen"' in page.render()
 
 
+def test_a_mistyped_folder_is_not_reported_as_found(page, tmp_path):
+    typed = page.find_form("allow") | {"data": str(write_tickets(tmp_path / "data"))}
+    page.server.keep_draft(typed)
+    assert "Found train.csv and test.csv" in page.read()
+    with pytest.raises(FieldError, match="is not a folder"):
+        page.server.keep_draft(typed | {"data": "/no/such/folder"})
+    assert "Found" not in page.read()
+    assert "is not a folder" in page.read()
+    page.server.keep_draft(typed)
+    assert "Found train.csv and test.csv" in page.read()
+
+
 def test_the_form_asks_for_the_encoding_of_a_file_that_is_not_utf_8(page, tmp_path):
     data = write_tickets(tmp_path / "data")
     (data / "train.csv").write_text("Číslo;Zpráva\n17;Karta nepřišla\n", "cp1250")
@@ -73,7 +85,13 @@ def test_a_new_server_offers_the_settings_of_the_trial(site, page, tmp_path):
     site.consents.update_status(NAME, check=CheckReport(id=tried.id, state="Passed"))
     page.server.follow_trials()
     assert "The trial has passed" in page.read()
-    page.server.keep_draft(page.find_form("allow") | {"labels": ""})
+    typed = page.find_form("allow")
+    with pytest.raises(FieldError, match="is not a folder"):
+        page.server.keep_draft(typed | {"data": f"{data}-typo"})
+    assert "The trial has passed" not in page.read()
+    page.server.keep_draft(typed)
+    assert "The trial has passed" in page.read()
+    page.server.keep_draft(typed | {"labels": ""})
     assert "with other settings" in page.read()
 
     OwnerPage(site.root).press("allow")

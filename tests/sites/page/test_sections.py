@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.api.consent_status import CheckReport
+from fedoperator.api.consent_status import CheckReport, SiteActivity
 from fedoperator.cli.main import main
-from fedoperator.owner.page import outcomes
+from fedoperator.owner.page import outcomes, terms
 from fedoperator.owner.state import audit
+from fedoperator.sites.records import activity_file
 from fedoperator.sites.records.audit import log
 from fedoperator.sites.records.consent import specs
 from fedoperator.sites.records.consent.script_digests import SiteScripts
@@ -47,6 +48,40 @@ def test_a_training_moves_from_waiting_through_running_to_a_result(site: OwnedSi
     assert "speak against using" in said
     assert "fedtrain export" not in said
     assert f"folder = '{site.root}/results/digits-{UID[:8]}'" in said
+
+
+def test_an_untested_metric_stands_beside_the_command(site: OwnedSite) -> None:
+    site.allow(offer())
+    alone, shared = {"accuracy": 1.0, "macro_f1": 1.0}, {"accuracy": 16 / 17, "macro_f1": 0.9}
+    site.end(alone=alone, together=shared, records={"alone": 17, "together": 17})
+    verdict, _, use = site.read("results").partition("To use it")
+    assert "Too close to tell" in verdict
+    for part in ("macro_f1 0.9 against 1 alone", "in a terminal", "fedtrain export"):
+        assert part in use
+
+
+def test_a_limit_below_what_is_spent_is_pointed_out(site: OwnedSite) -> None:
+    site.send(site.train(site.start()))
+    assert "already used" not in site.read("privacy")
+    site.command("limit", 0.01)
+    assert "already used" in site.read("privacy")
+
+
+def test_a_training_of_another_coordinator_shows_its_own_id() -> None:
+    assert f"ID {UID[:8]}<" in terms.name_training("digits", f"north-99aabb:{UID}")
+
+
+def test_a_held_up_task_waits_for_the_owner_but_a_file_does_not_quote_why(site: OwnedSite) -> None:
+    site.allow(offer())
+    held = SiteActivity(updated_at=NOW, problem="SiteDiskFailed: cannot read Jane.csv")
+    activity_file.write(site.folder, {NAME: held})
+    with site.folder.lock():
+        live, saved = render_live(site.root), site.read()
+    assert "1 problem" in read_text(live)
+    assert "Jane.csv" in read_text(live, "waiting")
+    assert "Running" not in read_text(live, "running")
+    assert "1 problem" in saved
+    assert "Jane.csv" not in saved
 
 
 def test_a_second_request_shows_the_changed_script_and_the_lost_budget(site, tmp_path) -> None:

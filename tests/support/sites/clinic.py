@@ -66,7 +66,7 @@ class Clinic:
         until(lambda: folder_kinds.is_agent_folder(self.out), 60)
         return process
 
-    def start_training(self, name: str, **spec: Any) -> subprocess.Popen[bytes]:
+    def start_training(self, name: str, *flags: str, **spec: Any) -> subprocess.Popen[bytes]:
         """Run a training of one round with the folder `name`. By default, only north takes part."""
         about = {"apiVersion": "fedtrain.dev/v1alpha1"}
         spec = {
@@ -86,7 +86,7 @@ class Clinic:
             yaml.safe_dump_all(documents[: 1 + has_site])
         )
         out, listen = self.folder / name, [f"--listen={self._address}"] if has_site else []
-        process = self._start("run", str(file), f"--out={out}", *listen)
+        process = self._start("run", str(file), f"--out={out}", *listen, *flags)
         until(lambda: (out / "status.yaml").exists() or process.poll() is not None, 60)
         assert process.poll() is None
         return process

@@ -23,12 +23,16 @@ _STOPPED = (
     "Your site's agent, the program that takes part in trainings, is not running. Nothing runs or "
     "leaves, and no new request arrives."
 )
+_CUT_OFF = (
+    "Your site has no connection to the coordinator, and keeps trying. Until then, no request, "
+    "task or base model arrives, and no result leaves."
+)
 
 
 def render(site: SitePage, live: Live | None = None) -> str:
     """The page. Without `live`, it has no buttons, no record and no output of a script."""
     bodies = {
-        "waiting": requests.render(site, live),
+        "waiting": join([running.render_problems(site, live), requests.render(site, live)]),
         "running": running.render(site, live),
         "privacy": privacy.render(site, live),
         "results": outcomes.render(site),
@@ -37,6 +41,9 @@ def render(site: SitePage, live: Live | None = None) -> str:
     notices = [widgets.notice(widgets.prose(gap), tone="warn") for gap in site.gaps]
     if site.is_stopped and (live or site.waiting or site.running):
         notices.insert(0, widgets.notice(_STOPPED, tone="plain"))
+    if site.is_cut_off:  # as is usual once a `fedtrain run` has ended
+        tone: Tone = "warn" if site.waiting or site.running else "plain"
+        notices.insert(0, widgets.notice(_CUT_OFF, tone=tone))
     title = f"Your data at {site.name}"
     header = [widgets.heading(title, _LEDE), _render_tiles(site), element("div", *notices)]
     copied = f"Its volume was read at {site.copied:%H:%M:%S} UTC." if site.copied else None
@@ -54,9 +61,14 @@ def render(site: SitePage, live: Live | None = None) -> str:
 
 def _render_tiles(site: SitePage) -> Raw:
     """Each section's answer in a few words."""
-    waiting, active = len(site.waiting), len(site.running)
+    counts = {
+        "problem": sum(bool(one.problem) for one in site.running),
+        "request": len(site.waiting),
+    }
+    waiting = ", ".join(pluralize(count, what) for what, count in counts.items() if count)
+    active = len(site.running)
     answers: dict[str, tuple[str, Tone]] = {
-        "waiting": (pluralize(waiting, "request"), "warn") if waiting else ("Nothing", "plain"),
+        "waiting": (waiting, "warn") if waiting else ("Nothing", "plain"),
         "running": (pluralize(active, "training"), "info") if active else ("Nothing", "plain"),
         "privacy": _summarize_privacy(site),
         "results": _summarize_outcomes(site),

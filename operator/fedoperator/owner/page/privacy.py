@@ -100,6 +100,8 @@ def _render_ledger(ledger: Ledger, is_named: bool, live: Live | None) -> Raw:
             "You have set no limit, so the first training's budget serves as one. It does not stop "
             "trainings without noise."
         )
+    if ledger.limit is not None and ledger.spent > ledger.limit:
+        limit += " More is already used, so no update with noise leaves until you raise it."
     if ledger.spent:
         limit += f" Each figure is a bound that {terms.explain_delta(ledger.delta)}."
     return widgets.card(

@@ -45,7 +45,7 @@ _TRIALS: dict[str, tuple[str, Tone]] = {
 def render(site: SitePage, live: Live | None) -> Raw:
     waiting = [_render_request(site, request, live) for request in site.waiting]
     refused = [_render_request(site, request, live) for request in site.refused]
-    title = f"Requests that you have refused ({len(refused)})"
+    title = f"Trainings that you have refused or withdrawn from ({len(refused)})"
     empty = _NOT_ASKED if site.is_new else "Nothing waits for your answer."
     return join(
         [

@@ -1,5 +1,7 @@
 """What runs now: each allowed training that has not ended."""
 
+from collections.abc import Sequence
+
 from fedoperator.api.consent_status import SiteActivity
 from fedoperator.common import escape
 from fedoperator.common.formatting import pluralize
@@ -13,6 +15,10 @@ from fedoperator.verdicts import attendance
 from fedtrain.contract import BUDGET_SPENT, Role
 
 _UNSAVED = "Your changes under Change settings are not saved, so the tasks still use the old ones."
+_REMEDY = (
+    " If your data has moved or has other columns, correct that under Change settings below. "
+    "Otherwise, pass the reason on to your administrator."
+)
 _LACKS = {
     "Gateway": "No connection to the coordinator",
     "Training": "The coordinator no longer lists this training",
@@ -30,6 +36,15 @@ def render(site: SitePage, live: Live | None) -> Raw:
     return join(cards or [element("p", "No training is running.", class_="empty")])
 
 
+def render_problems(site: SitePage, live: Live | None) -> Raw:
+    """A notice for each training that is held up at this site."""
+    return join(
+        _render_trouble(f"The next task of {one.form.name} is held up.", [one.problem], live)
+        for one in site.running
+        if one.problem
+    )
+
+
 def _render_training(site: SitePage, running: Running, live: Live | None) -> Raw:
     training, _, participant = running.form.name.partition(".")
     until, last = running.allow.until, running.activity
@@ -38,6 +53,8 @@ def _render_training(site: SitePage, running: Running, live: Live | None) -> Raw
     protection = [one.badge for one in terms.judge_request(running.allow, running.context)]
     if running.context.network is not None:
         protection.append(terms.label_network(running.context.network).badge)
+    has_failed = running.failures and not _is_spent(running)
+    failed = f"{pluralize(running.failures, 'task')} at your site failed."
     facts = [
         ("Last step", f"{last.text} ({last.time[:16]} UTC)" if last else None),
         ("Missed", describe_absence(running.form.name, shown) if shown else None),
@@ -51,7 +68,7 @@ def _render_training(site: SitePage, running: Running, live: Live | None) -> Raw
         _render_progress(running),
         _render_tasks(shown) if shown and shown.tasks else None,
         widgets.facts(facts),
-        _render_failures(running, live),
+        _render_trouble(failed, running.quotes, live) if has_failed else None,
         widgets.notice(_UNSAVED, tone="warn") if running.is_unsaved else None,
         forms.render_change(live, running.form) if live else None,
         forms.render_withdraw(live, running.form) if live else None,
@@ -67,6 +84,8 @@ def _render_state(site: SitePage, running: Running) -> Raw:
         return widgets.badge("Suspended by the coordinator", "warn")
     if running.progress and (lack := describe_lack(running.progress)):
         return widgets.badge(lack, "warn")
+    if running.problem:
+        return widgets.badge("Held up at your site", "bad")
     if _is_spent(running):
         return widgets.badge("Left out: too little privacy budget is left", "warn")
     return widgets.badge("Running", "info")
@@ -110,10 +129,8 @@ def _render_tasks(shown: SiteActivity) -> Raw:
     return join([*parts, markup.note(f"As of {shown.updated_at:%Y-%m-%d %H:%M:%S} UTC.")])
 
 
-def _render_failures(running: Running, live: Live | None) -> Raw | None:
-    if not running.failures or _is_spent(running):
-        return None
-    text = f"{pluralize(running.failures, 'task')} at your site failed. Tell your administrator."
-    why = widgets.code_block("\n".join(running.quotes)) if live else None
-    note = None if live else markup.note("This file leaves out why, because that may quote data.")
-    return widgets.notice(widgets.paragraph(text), why, note, tone="bad")
+def _render_trouble(what: str, quotes: Sequence[str], live: Live | None) -> Raw:
+    why = markup.note("This file leaves out why, because that may quote data.")
+    if live:
+        why = widgets.code_block("\n".join(map(escape.line, quotes)))
+    return widgets.notice(widgets.paragraph(element("b", what), _REMEDY), why, tone="bad")

@@ -54,9 +54,8 @@ def explain_epsilon(epsilon: float) -> str:
 
 def name_training(name: str, uid: str) -> Raw:
     """A training's name, with the start of its uid because names may repeat."""
-    return join(
-        [element("span", name or "Unnamed training"), element("small", f"ID {uid[:8]}")], " "
-    )
+    start = uid.rpartition(":")[2][:8]  # a shared ledger puts the other site's name in front
+    return join([element("span", name or "Unnamed training"), element("small", f"ID {start}")], " ")
 
 
 def judge_request(allow: Permissions, context: RequestContext) -> list[Finding]:

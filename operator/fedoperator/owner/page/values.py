@@ -141,6 +141,11 @@ class Running:
     failures: int = 0
     quotes: Sequence[str] = ()
 
+    @property
+    def problem(self) -> str:
+        """Why its next task cannot start or send its result. Like `quotes`, it may quote data."""
+        return (self.progress and self.progress.problem) or ""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Spending:
@@ -302,6 +307,7 @@ class SitePage:
     Args:
         place: The agent's folder or namespace, in words.
         is_stopped: Whether the agent is known not to run.
+        is_cut_off: Whether it runs, but has no connection to the coordinator.
         is_new: Whether the site has never had a request.
         gaps: What cannot be read, and why.
         copied: On a cluster, when everything but the consents was read.
@@ -312,6 +318,7 @@ class SitePage:
     place: str
     now: datetime
     is_stopped: bool = False
+    is_cut_off: bool = False
     is_new: bool = False
     gaps: Sequence[str] = ()
     copied: datetime | None = None

@@ -1,7 +1,7 @@
 """Describes a site's consents for the owner's page, as `fedtrain consent` and `describe` do."""
 
 import contextlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -12,6 +12,7 @@ from fedoperator.api.consent import DEFAULT_LEDGER, ConsentSpec
 from fedoperator.api.consent_permissions import Permissions
 from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.common import escape
+from fedoperator.common.errors import FieldError
 from fedoperator.common.formatting import truncate
 from fedoperator.owner import proposed_roster, summary
 from fedoperator.owner.form import column_menus, data_files, request_form
@@ -45,15 +46,26 @@ _NEEDS_EXEMPTION = (
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """What the owner has entered in the form of a consent, but not allowed."""
+    """What the owner has entered in the form of a consent, but not allowed.
+
+    With a `mistake` in the form, `give` has its last valid settings, if there were any.
+    """
 
     consent: Consent
-    give: SiteSettings
+    give: SiteSettings | None
+    mistake: FieldError | None = None
 
-    def applies_to(self, consent: Consent) -> bool:
-        old, new = self.consent.status, consent.status
-        is_same = (self.consent.name, old.asked) == (consent.name, new.asked)
-        return is_same and self.consent.has_answer_of(consent)
+
+def find_draft(drafts: Iterable[Draft], consent: Consent) -> Draft:
+    """The draft for the consent's present request and answer, or else an empty one."""
+    for one in drafts:
+        is_same = (one.consent.name, one.consent.status.asked) == (
+            consent.name,
+            consent.status.asked,
+        )
+        if is_same and one.consent.has_answer_of(consent):
+            return one
+    return Draft(consent, None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,7 +97,8 @@ class Describer:
         last = earlier.find(consent, self.snapshot.consents)
         proposed = earlier.propose_spec(consent, last, datetime.now(UTC))
         tried = self._find_tried(consent, proposed)
-        give = self._find_draft(consent) or tried or proposed.give
+        draft = find_draft(self.drafts, consent)
+        give = draft.give or tried or proposed.give
         spec = self.site.add_identity(proposed.replace(give=give))
         kept = earlier.find_kept(consent, spec, last)
         assert spec.allow is not None
@@ -95,7 +108,8 @@ class Describer:
         rows = request_text.list_rows(shown, _hide_variables(spec), on_cluster=self.site.on_cluster)
         answer, is_allowed = summary.describe_answer(consent)
         trial = self._describe_trial(consent, spec.allow)
-        if trial and trial.state == "Passed" and tried and tried.to_dict() != give.to_dict():
+        is_edited = draft.mistake or (tried and tried.to_dict() != give.to_dict())
+        if trial and trial.state == "Passed" and is_edited:
             trial = replace(trial, state="Edited")
         request = Request(
             form=self._build_form(consent, spec),
@@ -183,6 +197,8 @@ class Describer:
             participant = consent.name.partition(".")[2]
             choices = data_files.suggest_folders(command, starts, folder.root, participant)
             data = replace(data, choices=choices)
+        if (mistake := find_draft(self.drafts, consent).mistake) and mistake.field == data.name:
+            data = replace(data, hint=escape.line(f"Not ready. {mistake}."))
         return replace(form, fields=[data, *fields])
 
     def describe_running(self, consent: Consent, *, is_suspended: bool) -> Running:
@@ -191,7 +207,7 @@ class Describer:
         step = self.log.steps.get((allow.training, participant)) if self.log else None
         activity = None if step is None else audit.describe_line(step)
         failures = [escape.line(one) for one in summary.list_failures(self.site, consent)]
-        give = self._find_draft(consent) or consent.spec.give
+        give = find_draft(self.drafts, consent).give or consent.spec.give
         form = self._build_form(consent, consent.spec.replace(give=give))
         unused = request_form.EXPIRY, request_form.SHARE
         return Running(
@@ -208,9 +224,6 @@ class Describer:
             failures=len(failures),
             quotes=failures if self.is_live else (),
         )
-
-    def _find_draft(self, consent: Consent) -> SiteSettings | None:
-        return next((one.give for one in self.drafts if one.applies_to(consent)), None)
 
     def _find_tried(self, consent: Consent, spec: ConsentSpec) -> SiteSettings | None:
         """The settings of the last trial of this request, unless the owner has answered with

@@ -84,13 +84,16 @@
     }
   }
 
-  let version = "", timer = 0, turn = 0;
+  // A server that ends with its run waits only briefly, so even a hidden page must keep asking it.
+  let version = "", timer = 0, turn = 0, ends = "later";
   async function refresh() {
     const mine = ++turn, started = performance.now();
     clearTimeout(timer);
-    if (document.hidden) return;
+    if (ends === "now" || (document.hidden && ends !== "later")) return;
     const [response, text] = await send(location.pathname, { headers: { "If-None-Match": version } });
     if (mine !== turn) return;
+    ends = response.headers.get("Fedtrain-Ends");
+    if (ends === "now") announce("The command has ended, so this page stays as it is. Run fedtrain ui for a live one.", false);
     // A large page takes a while to render, so it is refreshed less often.
     timer = setTimeout(refresh, Math.min(15 * INTERVAL, Math.max(INTERVAL, 3 * (performance.now() - started))));
     const problem = response.ok || response.status === 304 ? "" : `This page is out of date: ${text}`;

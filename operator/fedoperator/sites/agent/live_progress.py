@@ -135,10 +135,11 @@ def _write_file(agent: Agent, activities: Mapping[str, SiteActivity]) -> None:
 def _write_statuses(agent: Agent, activities: Mapping[str, SiteActivity], now: float) -> None:
     written = {name: at for name, at in agent.written_at.items() if now - at < SHOW_INTERVAL}
     agent.written_at = written
+    default = activities.get(activity_file.WHOLE_SITE)
     for name, consent in agent.consents.read_all().items():
         if consent is None or name in written:
             continue
-        old, new = consent.status.activity, activities.get(name)
+        old, new = consent.status.activity, activities.get(name, default)
         if old and new and not new.tasks:  # a later time alone is not worth a write
             old = old.replace(updated_at=new.updated_at)
         if old == new:

@@ -48,6 +48,7 @@ from fedoperator.sites.records.restores import Loss
 
 _SWEEP_INTERVAL = 60.0  # between searches for files that are no longer used
 _GPU_INTERVAL = 300.0  # between counts of the GPUs
+_LONGEST_SILENCE = 30.0  # of a gateway, since requests to a frozen one take minutes to fail
 _BUSY_POLL_INTERVAL = 0.01  # while each poll starts or stops processes
 _CLUSTER, _SECOND_AGENT, _NOTICES, _LEDGER = "cluster", "second agent", "notices", "ledger"
 _ROSTER, _GPUS, _UNSENT = "roster", "GPUs", "unsent"
@@ -234,8 +235,11 @@ def _provide_base(agent: Agent, offer: Offer, task: OfferedTask | None) -> bool 
 def _request_offers(agent: Agent) -> None:
     """Long-poll the gateway, which responds when the offers change or after 10 s."""
     if agent.requests.can_start(GATEWAY) and not agent.duplicate_error:
+        agent.polled_at = time.monotonic()
         wait = agent.client.start_poll(agent.cursor, lambda r: Listing.from_document(read_json(r)))
         track_request(agent, GATEWAY, wait, functools.partial(_handle_offers, agent))
+    elif time.monotonic() - agent.polled_at > _LONGEST_SILENCE:
+        agent.is_cut_off = True
 
 
 def _request_roster(agent: Agent) -> None:

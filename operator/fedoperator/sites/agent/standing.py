@@ -3,12 +3,15 @@
 from collections.abc import Iterator
 from datetime import datetime
 
+from fedoperator.api import reasons
 from fedoperator.api.consent_status import SiteActivity
+from fedoperator.common.formatting import truncate
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Progress
 from fedoperator.rounds.observed import SITE_AWAY
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.steps import UPLOADED
+from fedoperator.sites.records.activity_file import WHOLE_SITE
 from fedoperator.sites.records.consent.coverage import consent_name
 from fedoperator.verdicts import attendance
 from fedtrain.contract import BUDGET_SPENT, Role
@@ -37,10 +40,16 @@ def _explain(agent: Agent, task: OfferedTask, report: Progress) -> str:
 
 def describe(agent: Agent, now: datetime) -> Iterator[tuple[str, SiteActivity]]:
     """The consents about which there is something to say, by name. Raises ClusterError."""
+    if agent.is_cut_off:
+        yield WHOLE_SITE, SiteActivity(updated_at=now, lacks="Gateway")
+    problems = dict(_list_problems(agent))
     for name, consent in agent.consents.read_all().items():
         if consent is None or consent.spec.allow is None:
             continue
-        uid, shown = consent.spec.allow.training, SiteActivity(updated_at=now)
+        uid, shown = (
+            consent.spec.allow.training,
+            SiteActivity(updated_at=now, problem=problems.get(name)),
+        )
         notice = (agent.trainings or {}).get(uid)
         is_offered = any(offer.task.uid == uid for offer in agent.list_open_offers())
         if agent.is_cut_off:
@@ -50,5 +59,17 @@ def describe(agent: Agent, now: datetime) -> Iterator[tuple[str, SiteActivity]]:
         for number, reason in sorted(agent.undelivered.get((uid, name), {}).items()):
             if notice is not None and (number < notice.round or reason == BUDGET_SPENT):
                 shown = shown.replace(missed_round=number, missed_reason=reason)
-        if shown.lacks or shown.missed_round:
+        if shown.lacks or shown.missed_round or shown.problem:
             yield name, shown
+
+
+def _list_problems(agent: Agent) -> Iterator[tuple[str, str]]:
+    """The consent of each open task that is held up, and why."""
+    started = agent.runner.statuses()
+    for offer in agent.list_open_offers():
+        record, workload = agent.records[offer.id], started.get(offer.id)
+        problem = record.problem or record.unrecorded
+        if problem is None and workload is not None and not workload.finished:
+            problem = workload.problem
+        if problem is not None and not reasons.has_trait(problem.reason, reasons.Trait.PASSES):
+            yield consent_name(offer), truncate(f"{problem.reason}: {problem.message}", 2000)

@@ -108,7 +108,8 @@ class Agent:
         rosters: The unchecked rosters that the gateway has sent, by training uid.
         closed: The names, by uid, of the listed trainings whose sums the site no longer opens.
         blocked_terms: What each consent allowed and gave at the last poll, by blocked training.
-        is_cut_off: Whether the last request for offers has failed.
+        is_cut_off: Whether the last request for offers has failed, or is long overdue.
+        polled_at: When that request began, in monotonic seconds.
         undelivered: By training uid and consent, the rounds that lack its update, and why.
         records: By offer id, like `tasks` and `early`.
         duplicate_error: The gateway's message that the site has another agent, if it does.
@@ -141,6 +142,7 @@ class Agent:
     closed: dict[str, str] = field(default_factory=dict)
     blocked_terms: dict[str, dict[str, object]] = field(default_factory=dict)
     is_cut_off: bool = False
+    polled_at: float = field(default_factory=time.monotonic)
     undelivered: dict[tuple[str, str], dict[int, str]] = field(default_factory=dict)
     records: dict[str, TaskRecord] = field(default_factory=lambda: defaultdict(TaskRecord))
     duplicate_error: str = ""

@@ -12,6 +12,8 @@ from fedoperator.runtime.run_directory import RunDir
 from fedtrain.common.atomic import replace_file
 
 FILE = "activity.json"
+WHOLE_SITE = ""
+"""Stands in for a consent's name, for what holds even before the first request."""
 
 _BY_CONSENT = pydantic.TypeAdapter(dict[str, SiteActivity])
 

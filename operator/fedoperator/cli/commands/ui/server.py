@@ -7,6 +7,7 @@ import logging
 import secrets
 import signal
 import sys
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
@@ -41,15 +42,21 @@ ANSWERS = {
 
 _TRAINING = "/{token}/trainings/{name:[a-z0-9][-a-z0-9]*}"
 _TRIAL_INTERVAL = 0.5
+_LAST_WAIT = 10.0  # for an open page's next refresh
+_REFRESH_INTERVAL = 3.0  # a little more than that of live.js
 _HEADER_LIMIT = 2**18  # browsers send along the cookies of everything else that runs on localhost
 
 
 class Server:
     """Answers the page's requests. Pages are read in one thread and changes made in another, so
     that a slow page cannot delay a withdrawal, and two changes cannot overwrite each other.
-    For the same reason, a third thread checks the data of an answer."""
+    For the same reason, a third thread checks the data of an answer.
 
-    def __init__(self, target: Target, guard: Guard) -> None:
+    `ends` tells live.js when the server ends by itself: never, later or now.
+    """
+
+    def __init__(self, target: Target, guard: Guard, ends: str = "never") -> None:
+        self._ends, self._asked_at, self._has_shown_end = ends, -_LAST_WAIT, asyncio.Event()
         self._target, self._guard, self._root = target, guard, f"/{guard.token}/"
         self._reading, self._changing = ThreadPoolExecutor(1), ThreadPoolExecutor(1)
         self._checking = ThreadPoolExecutor(1)
@@ -78,6 +85,15 @@ class Server:
                 await _call(self._changing, self._target.site.follow_trials)
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(stop.wait(), _TRIAL_INTERVAL)
+
+    async def show_end(self, stop: asyncio.Event) -> None:
+        """Set `stop` once the open pages, if there are any, have fetched how the run has ended."""
+        self._ends = "now"
+        if time.monotonic() - self._asked_at < _LAST_WAIT:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._has_shown_end.wait(), _LAST_WAIT)
+                await asyncio.sleep(_REFRESH_INTERVAL)  # for other tabs
+        stop.set()
 
     async def close(self) -> None:
         if (site := self._target.site) is not None:
@@ -126,10 +142,13 @@ class Server:
             body = render(live).encode("utf-8", "replace")
             return body, f'"{hashlib.sha256(body).hexdigest()}"'
 
+        ends, self._asked_at = self._ends, time.monotonic()
         body, version = await _call(self._reading, build)
+        if ends == "now":
+            self._has_shown_end.set()
+        headers = {"ETag": version, "Fedtrain-Ends": ends}
         if request.headers.get(hdrs.IF_NONE_MATCH) == version:
-            return web.Response(status=HTTPStatus.NOT_MODIFIED)
-        headers = {"ETag": version}
+            return web.Response(status=HTTPStatus.NOT_MODIFIED, headers=headers)
         return web.Response(body=body, content_type="text/html", charset="utf-8", headers=headers)
 
     async def _export_log(self, _: web.Request) -> web.Response:
@@ -163,16 +182,22 @@ class Server:
         return web.Response(text=said)
 
 
-async def serve(target: Target, listener: Listener) -> None:
-    """Print the link, and answer until SIGINT, SIGTERM or SIGHUP."""
+async def serve(target: Target, listener: Listener, *, is_attached: bool) -> None:
+    """Print the link, and answer until SIGINT, SIGTERM or SIGHUP. If the server `is_attached` to a
+    run or an agent, SIGTERM means that this has ended."""
     token, stop = secrets.token_urlsafe(24), asyncio.Event()
+    guard = Guard(token=token, hostname=listener.address.host)
+    server = Server(target, guard, "later" if is_attached else "never")
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:  # as under nohup
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    if is_attached:
+        asyncio.get_running_loop().add_signal_handler(
+            signal.SIGTERM, lambda: asyncio.create_task(server.show_end(stop))
+        )
     log = logging.StreamHandler()
     log.setFormatter(_TokenFilter(token))
     logging.basicConfig(handlers=[log])
-    server = Server(target, Guard(token=token, hostname=listener.address.host))
     runner = web.AppRunner(
         server.build_app(), access_log=None, shutdown_timeout=2.0, max_field_size=_HEADER_LIMIT
     )
