@@ -80,11 +80,9 @@ def test_the_lineage_names_the_previous_round_even_if_its_record_is_gone() -> No
 def test_plots_are_drawn_of_the_same_figures() -> None:
     found = read(a_training(), two_rounds()).figures
     assert found["trained"] == [1, 2]
-    assert found["curves"]["model-accuracy"]["centre"] == [0.1 + 0.2, 0.1 + 0.4]
-    assert found["curves"]["training-loss"]["own"] == [
-        ["north", [0.5, 0.25]],
-        ["south", [1 / 3, 1 / 3]],
-    ]
+    assert found["curves"]["model-accuracy"]["center"] == [0.1 + 0.2, 0.1 + 0.4]
+    own = found["curves"]["training-loss"]["by_participant"]
+    assert own == {"north": [0.5, 0.25], "south": [1 / 3, 1 / 3]}
     second = found["rounds"][1]
     assert second["offset"] == 40.0
     assert second["spans"] == [["Starting", 0, 5], ["Training", 5, 25], ["Aggregating", 25, 30]]
@@ -92,7 +90,6 @@ def test_plots_are_drawn_of_the_same_figures() -> None:
         "name": "north",
         "state": "Accepted",
         "attempt": 1,
-        "failures": 0,
         "start": 5.0,
         "samples": 100,
         "weight": 0.75,
@@ -117,10 +114,10 @@ def test_norms_and_cosines_are_drawn_of_each_update_or_of_the_range_of_all() -> 
     ]
     found = read(a_training(), records)
     norm = found.figures["curves"]["update-norm"]
-    assert norm["centre"] == [0.3125, 2.0]
-    assert norm["own"] == [["north", [0.125, None]], ["south", [0.5, None]]]
-    assert norm["least"] == [["north", 0.125], ["", 1.0]]
-    assert found.figures["curves"]["update-cosine"]["greatest"] == [["north", 1.0], ["", 0.75]]
+    assert norm["center"] == [0.3125, 2.0]
+    assert norm["by_participant"] == {"north": [0.125, None], "south": [0.5, None]}
+    assert norm["minimum"] == [["north", 0.125], ["", 1.0]]
+    assert found.figures["curves"]["update-cosine"]["maximum"] == [["north", 1.0], ["", 0.75]]
     assert found.tables["table-update-norm"][1] == ["1", "0.3125", "0.125", "0.5"]
     assert found.figures["rounds"][0]["participants"][1]["norm"] == 0.5
 
@@ -267,8 +264,8 @@ def test_a_thousand_participants_and_many_rounds_stay_a_page(rounds: int) -> Non
     assert "site-0999" in {p["name"] for p in shown["participants"]}, "lost participants come first"
     assert f"all but {len(shown['participants'])}" in found.words
     loss = found.figures["curves"]["training-loss"]
-    assert (len(loss["own"]), loss["leftOut"]) == (24, 975)
-    assert loss["greatest"][0] == ["site-0998", 998 / 7]
+    assert (len(loss["by_participant"]), loss["omitted"]) == (24, 975)
+    assert loss["maximum"][0] == ["site-0998", 998 / 7]
     assert len(found.tables["table-who"]) == 1001
 
 

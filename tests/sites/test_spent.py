@@ -13,10 +13,10 @@ import pytest
 
 from fedoperator.cli.main import main
 from fedoperator.client.volumes import download
-from fedoperator.owner.state import ledgers, reader
+from fedoperator.owner.state import reader
 from fedoperator.sites.agent.ledger import resident_folders
 from fedoperator.sites.records import account
-from fedoperator.sites.records.ledger import overview, spending
+from fedoperator.sites.records.ledger import overview, spending, spent
 from fedoperator.sites.records.ledger.location import Location
 from fedtrain.privacy import ledger
 from fedtrain.privacy.step_meter import StepMeter
@@ -82,7 +82,7 @@ def test_every_view_has_the_steps_of_an_open_task(site, run, tmp_path, number, i
             site.read(),
             overview.describe(site.folder)["default"],
             spending.describe(site.root, "north", UID, None),
-            ledgers.read(copy_claim(site.root, tmp_path / stage))["default"].summary(),
+            spent.read_all(copy_claim(site.root, tmp_path / stage))["default"].summary(),
         ):
             assert f"epsilon {total} " in view
         site.restart()
@@ -136,7 +136,7 @@ def test_a_missing_ledger_is_not_an_empty_one(site, run, lost):
 
 def test_the_page_of_a_new_membership_has_a_ledger_and_notices_its_loss():
     site = OwnedSite(account.create_membership("north", "https://a.example"))
-    assert ledgers.read(site.root)["default"].is_new
+    assert spent.read_all(site.root)["default"].is_new
     privacy("limit", 5)
     shutil.rmtree(Location(site.root).shared_folder)
     assert "lacks your limit of epsilon 5" in site.read()
@@ -176,7 +176,7 @@ def test_a_ledger_that_was_copied_from_smb_during_a_rename_counts(site, run, tmp
     (path,) = site.root.glob("privacy-ledgers/**/ledger.json")
     path.rename(path.with_name(".ledger.json.new"))
     assert f"epsilon {total} " in run("show", site.root)
-    copied = ledgers.read(copy_claim(site.root, tmp_path / "copy"))["default"]
+    copied = spent.read_all(copy_claim(site.root, tmp_path / "copy"))["default"]
     assert f"epsilon {total} " in copied.summary()
     site.send(site.train(site.start(round=2)))
     assert len(site.lines) == 2

@@ -12,7 +12,7 @@ from fedoperator.client.export_command import choose_folder
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import pluralize
-from fedoperator.owner.page.running import describe_absence, describe_lack
+from fedoperator.owner.page.running import LACKS, describe_absence
 from fedoperator.owner.site import Site, Snapshot
 from fedoperator.report.text import closing_advice
 from fedoperator.rounds.status.activity_text import format_progress
@@ -138,7 +138,7 @@ def _describe_consent(snapshot: Snapshot, consent: Consent) -> _Fields:
             what = f"{task.role} in round {task.round}, as of {shown.updated_at:%H:%M:%S %Z}"
             yield "Running", f"{what}: {format_progress(task, shown.updated_at)}"
         if not phase:
-            yield "Problem", describe_lack(shown)
+            yield "Problem", LACKS[shown.lacks] if shown.lacks else ""
             yield "Missing", describe_absence(consent.name, shown)
     yield "Sent", describe_sent(consent)
     yield "Ledger", _describe_ledger(site, consent)

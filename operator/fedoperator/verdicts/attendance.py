@@ -50,19 +50,11 @@ class Absence:
     attempts: int = 0
 
     @property
-    def is_update(self) -> bool:
-        return self.role is Role.TRAIN
-
-    @property
     def task(self) -> str:
         """`west`, `evaluation by west` or `aggregate`."""
         if self.role in _TASKS and self.name:
             return f"{_TASKS[self.role]} by {self.name}"
         return self.name or str(self.role)
-
-    @property
-    def heading(self) -> str:
-        return self.kind if self.kind in ("waiting", "retried") else "missing"
 
     @property
     def is_trouble(self) -> bool:

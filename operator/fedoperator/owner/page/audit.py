@@ -9,6 +9,7 @@ from fedoperator.report.html import markup, widgets
 from fedoperator.report.html.forms import Live
 from fedoperator.report.html.markup import Code, Raw, element, join
 from fedoperator.report.html.widgets import paragraph
+from fedoperator.sites.records.audit.uploads import Kind
 from fedtrain.common.sizes import format_bytes
 
 _SHOWN_LINES = 8
@@ -22,6 +23,7 @@ _LIMITS = (
     "failure, but never an error's text. Nor does it have what a program sends by itself."
 )
 _STAYED = "Your test scores and the true number of people stayed at your site."
+_KEY_PART = "your help, as a key holder, to open the sums; not from your data"
 _CHAIN = (
     "Each entry holds a fingerprint of the one before. Someone who controls your site's storage "
     "could still rewrite them all, so keep a copy of this page. The last fingerprint is "
@@ -83,7 +85,7 @@ def _render_sent(site: SitePage, sent: Sent) -> Raw:
             join([widgets.bullets(_list_contents(sent, has_noise)), stayed and paragraph(stayed)]),
         ),
         ("How it was protected", join(one.render() for one in findings)),
-        ("When", f"{when} UTC; {format_bytes(sent.bytes)} in all, to the coordinator"),
+        ("When", f"{when} UTC; {format_bytes(sent.totals.bytes)} in all, to the coordinator"),
     ]
     tone: widgets.Tone = "bad" if any(one.tone == "bad" for one in findings) else "plain"
     title = terms.name_training(sent.name, sent.uid)
@@ -97,19 +99,16 @@ def _list_contents(sent: Sent, has_noise: bool) -> Iterator[Raw]:
         update += ", each with the number of examples" + ("" if sent.scores else f" and {scores}")
     else:
         people = f"a {'noisy ' * has_noise}count of your people"
-        more = [people] * sent.has_people + [scores] * bool(sent.metrics and not sent.scores)
+        more = [people] * sent.totals.has_people + [scores] * bool(sent.metrics and not sent.scores)
         update += f", each with {' and '.join(more)}" if more else ""
-    counts = ", and the counts behind the scores" if sent.has_counts else ""
+    counts = ", and the counts behind the scores" if sent.totals.has_counts else ""
+    kinds = sent.totals.kinds
     for count, noun, meaning in (
         (sent.updates, "model update", update),
         (sent.scores, "test result", f"the number of examples and {scores}{counts}"),
-        (
-            sent.openings,
-            "key part",
-            "your help, as a key holder, to open the sums; not from your data",
-        ),
-        (sent.confirmations, "confirmation", "only that a task at your site has ended"),
-        (sent.initial_models, "untrained model", "from which the training started"),
+        (kinds[Kind.OPENING], "key part", _KEY_PART),
+        (kinds[Kind.CONFIRMATION], "confirmation", "only that a task at your site has ended"),
+        (kinds[Kind.INITIAL_MODEL], "untrained model", "from which the training started"),
     ):
         if count:
             yield join([element("strong", pluralize(count, noun)), f": {meaning}."])
@@ -120,18 +119,16 @@ def _render_lines(log: Log, live: Live | None) -> Raw:
     cut = (
         f"Only the last {len(log.lines):,} entries are here. " if len(log.lines) < log.count else ""
     )
-    export = join(
-        [cut, "Your administrator exports the log with ", Code("fedtrain site log --csv"), "."]
-    )
+    export = join(["Your administrator exports it with ", Code("fedtrain site log --csv"), "."])
     if live is not None:
-        link = element("a", "Download the whole log (CSV)", href=live.log_url, download=True)
-        export = join([cut, link])
+        url = f"{live.root}site/log.csv"
+        export = element("a", "Download the whole log (CSV)", href=url, download=True)
     title = f"{len(older):,} earlier {'entry' if len(older) == 1 else 'entries'}"
     return widgets.card(
         "The log, newest first",
         _render_list(recent, live),
         markup.collapsible(title, _render_list(older, live), key="older") if older else None,
-        paragraph(export),
+        paragraph(cut, export),
         element("p", _CHAIN, Code(log.last), class_="note"),
         key="entries",
     )

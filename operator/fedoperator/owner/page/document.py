@@ -24,7 +24,7 @@ _STOPPED = (
     "leaves, and no new request arrives."
 )
 _CUT_OFF = (
-    "Your site has no connection to the coordinator, and keeps trying. Until then, no request, "
+    "Your site has no connection to the coordinator, and keeps trying. Meanwhile, no request, "
     "task or base model arrives, and no result leaves."
 )
 
@@ -61,10 +61,8 @@ def render(site: SitePage, live: Live | None = None) -> str:
 
 def _render_tiles(site: SitePage) -> Raw:
     """Each section's answer in a few words."""
-    counts = {
-        "problem": sum(bool(one.problem) for one in site.running),
-        "request": len(site.waiting),
-    }
+    held_up = [one for one in site.running if one.problem]
+    counts = {"problem": len(held_up), "request": len(site.waiting)}
     waiting = ", ".join(pluralize(count, what) for what, count in counts.items() if count)
     active = len(site.running)
     answers: dict[str, tuple[str, Tone]] = {

@@ -22,10 +22,6 @@ _MEANING = (
 )
 _INTERVAL = "The true difference is probably in that interval; if it includes 0, there may be none."
 _UNKNOWN = "Gain unknown"
-_PREDICT = (
-    "Run this in a terminal, to save its answer in a file. For your own table, name that instead "
-    "of the dash:"
-)
 
 
 def render(site: SitePage) -> Raw:
@@ -134,7 +130,7 @@ def _render_command(outcome: Outcome) -> Raw:
     if not outcome.command:
         return paragraph(closing_advice.HAS_LOST)
     objections = gain_text.list_objections(gain.judge_all(outcome.scores, outcome.criterion))
-    hint = _PREDICT if outcome.is_recipe else "Run this in a terminal, to export it:"
+    hint = f"Run this in a terminal. {closing_advice.TRY_IT if outcome.is_recipe else ''}"
     return join([*map(paragraph, [*objections, hint]), widgets.code_block(outcome.command)])
 
 

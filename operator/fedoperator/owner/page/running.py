@@ -19,7 +19,7 @@ _REMEDY = (
     " If your data has moved or has other columns, correct that under Change settings below. "
     "Otherwise, pass the reason on to your administrator."
 )
-_LACKS = {
+LACKS = {
     "Gateway": "No connection to the coordinator",
     "Training": "The coordinator no longer lists this training",
 }
@@ -82,17 +82,13 @@ def _render_state(site: SitePage, running: Running) -> Raw:
         return widgets.badge("Paused: your agent is not running", "warn")
     if running.is_suspended:
         return widgets.badge("Suspended by the coordinator", "warn")
-    if running.progress and (lack := describe_lack(running.progress)):
-        return widgets.badge(lack, "warn")
+    if running.progress and running.progress.lacks:
+        return widgets.badge(LACKS[running.progress.lacks], "warn")
     if running.problem:
         return widgets.badge("Held up at your site", "bad")
     if _is_spent(running):
         return widgets.badge("Left out: too little privacy budget is left", "warn")
     return widgets.badge("Running", "info")
-
-
-def describe_lack(shown: SiteActivity) -> str:
-    return _LACKS[shown.lacks] if shown.lacks else ""
 
 
 def describe_absence(consent: str, shown: SiteActivity) -> str:

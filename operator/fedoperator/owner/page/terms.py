@@ -11,6 +11,7 @@ from fedoperator.owner.page.values import Sent, Spending
 from fedoperator.report.html import widgets
 from fedoperator.report.html.markup import Raw, element, join
 from fedoperator.report.html.widgets import Tone
+from fedoperator.sites.records.audit.uploads import SEALED, SIGNED
 from fedoperator.verdicts import guarantee
 from fedtrain.contract import SealingTrust, format_epsilon
 
@@ -197,17 +198,18 @@ def explain_shared(spent: Spending) -> str:
 
 
 def _judge_sealing(sent: Sent, spent: Sequence[Spending], *, has_noise: bool) -> Finding:
-    if sent.sealed == sent.updates:
+    protected, unrecorded = sent.totals.protection, sent.totals.protection[None]
+    if protected[SEALED] == sent.updates:
         minimum = min((one.minimum for one in spent if one.minimum), default=None)
         trust = guarantee.judge_sealing(sent.holders, sent.exposure, minimum)
         start = "Every update was masked (encrypted) and signed. "
         return _explain_sealing(sent.holders, trust, start, has_noise=has_noise)
-    if not (seen := sent.updates - sent.sealed - sent.unrecorded):
-        text = f"{_count(sent.unrecorded, sent)} left under an older agent, which did not log this."
+    if not (seen := sent.updates - protected[SEALED] - unrecorded):
+        text = f"{_count(unrecorded, sent)} left under an older agent, which did not log this."
         return Finding("Secure aggregation unknown", "warn", text)
-    signed = " They were signed, which shows who sent them." if sent.signed == seen else ""
+    signed = " They were signed, which shows who sent them." if protected[SIGNED] == seen else ""
     text = f"{_count(seen, sent)} left unmasked, so the coordinator could read each by itself."
-    unknown = f" The log does not say for {sent.unrecorded:,} more." if sent.unrecorded else ""
+    unknown = f" The log does not say for {unrecorded:,} more." if unrecorded else ""
     return Finding("No secure aggregation", "warn", text + signed + unknown)
 
 

@@ -10,6 +10,7 @@ from fedoperator.api.consent_permissions import Permissions
 from fedoperator.api.consent_status import MissingTraining, RequestContext, SiteActivity
 from fedoperator.api.guarantee import Exposure
 from fedoperator.report.html.forms import RequestForm
+from fedoperator.sites.records.audit.uploads import Uploads
 from fedoperator.sites.records.consent.change import Change
 from fedoperator.sites.records.consent.layout import Row
 from fedoperator.sites.records.consent.overview import Overview
@@ -235,38 +236,25 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sent:
-    """What has left for one training. The counts are numbers of uploads.
+    """What has left for one training. Of `totals`, only the numbers are safe to show.
 
     Args:
         first, last: When, in UTC.
-        noisy: The updates of tasks with a budget.
-        uncharged: Those of them that no ledger has, or None if the ledgers cannot be read.
-        sealed, signed: The updates that were sealed and signed, and those that were only signed.
-        unrecorded: Those of which an older agent has not recorded that.
-        metrics: The names of the metrics that have left.
-        has_people, has_counts: Whether a noisy count of people has left, and counts by label.
+        uncharged: The updates with noise that no ledger has, or None if the ledgers cannot be read.
     """
 
     name: str
     uid: str
     first: str
     last: str
-    bytes: int
-    updates: int = 0
-    noisy: int = 0
-    uncharged: int | None = 0
-    sealed: int = 0
-    signed: int = 0
-    unrecorded: int = 0
-    holders: Sequence[str] = ()
-    exposure: Exposure | None = None
-    openings: int = 0
-    initial_models: int = 0
-    scores: int = 0
-    confirmations: int = 0
-    metrics: Sequence[str] = ()
-    has_people: bool = False
-    has_counts: bool = False
+    totals: Uploads
+    updates: int
+    noisy: int
+    scores: int
+    uncharged: int | None
+    holders: Sequence[str]
+    metrics: Sequence[str]
+    exposure: Exposure | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

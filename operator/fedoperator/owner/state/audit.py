@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
+from fedoperator.api.guarantee import Exposure
 from fedoperator.common import escape
 from fedoperator.common.formatting import truncate
 from fedoperator.owner.folder_site import FolderSite
@@ -28,6 +29,7 @@ LINES_LIMIT = 500
 
 Charges = Mapping[str, Counter[uploads.Attempt]]
 """For each training's uid, the rounds and attempts that the privacy ledgers have charged."""
+Exposures = Mapping[str, Exposure | None]
 
 _NAME_LIMIT = 100
 _SHOWN_FILES = 20
@@ -76,16 +78,18 @@ class Digest:
             self.trials[decisions.name_consent(entry)] = entry
 
 
-def describe_log(digest: Digest, charges: Charges | None, *, is_live: bool) -> Log:
+def describe_log(
+    digest: Digest, charges: Charges | None, exposures: Exposures, *, is_live: bool
+) -> Log:
     """charges: None if the ledgers cannot be read."""
-    verdict, trainings = digest.verdict, digest.totals.trainings
+    verdict, latest = digest.verdict, reversed(digest.totals.trainings.items())
     return Log(
         count=digest.count,
         last=str(verdict.last),
         unlogged=(+digest.unlogged).total(),
         problems=[escape.line(problem) for problem in verdict.problems],
         notes=[escape.line(note) for note in verdict.notes],
-        sent=[_describe_sent(uid, one, charges) for uid, one in reversed(trainings.items())],
+        sent=[_describe_sent(uid, one, charges, exposures) for uid, one in latest],
         lines=[describe_line(entry, is_live=is_live) for entry in reversed(digest.latest)],
     )
 
@@ -114,7 +118,7 @@ def _list_files(entry: Entry) -> list[str]:
     return list(map(escape.line, lines))
 
 
-def _describe_sent(uid: str, sent: Uploads, charges: Charges | None) -> Sent:
+def _describe_sent(uid: str, sent: Uploads, charges: Charges | None, exposures: Exposures) -> Sent:
     due = Counter(
         attempt
         for participant, attempt in sent.noisy
@@ -125,21 +129,14 @@ def _describe_sent(uid: str, sent: Uploads, charges: Charges | None) -> Sent:
         uid=_shorten(uid),
         first=escape.line(formats.format_time(sent.first)),
         last=escape.line(formats.format_time(sent.last)),
-        bytes=sent.bytes,
+        totals=sent,
         updates=sent.kinds[Kind.UPDATE],
         noisy=len(sent.noisy),
         uncharged=None if charges is None else (due - charges.get(uid, Counter())).total(),
-        sealed=sent.protection[uploads.SEALED],
-        signed=sent.protection[uploads.SIGNED],
-        unrecorded=sent.protection[None],
         holders=_sort(sent.holders),
-        openings=sent.kinds[Kind.OPENING],
-        initial_models=sent.kinds[Kind.INITIAL_MODEL],
         scores=sent.kinds[Kind.SCORES],
-        confirmations=sent.kinds[Kind.CONFIRMATION],
         metrics=_sort(sent.metrics),
-        has_people=sent.has_people,
-        has_counts=sent.has_counts,
+        exposure=exposures.get(uid),
     )
 
 

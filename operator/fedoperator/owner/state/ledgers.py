@@ -9,32 +9,20 @@ from fedoperator.api.consent_permissions import Permissions
 from fedoperator.api.consent_status import MissingTraining
 from fedoperator.api.guarantee import Exposure
 from fedoperator.common import escape
-from fedoperator.common.errors import UsageError
 from fedoperator.owner.page import values
 from fedoperator.owner.state.audit import Charges
-from fedoperator.sites.records.ledger import logged_spending, spending, spent
+from fedoperator.sites.records.ledger import logged_spending, spending
 from fedtrain.contract import BudgetSettings
 from fedtrain.contract.spending import PrivateTraining
-from fedtrain.privacy import accounting, ledger
+from fedtrain.privacy import accounting
 from fedtrain.privacy.accounting import shares
 from fedtrain.privacy.ledger import Ledger as Ledger
 from fedtrain.privacy.ledger import gaps
 
 
-def read(root: Path) -> dict[str, Ledger]:
-    """The ledgers in an agent's folder, by name. Raises UsageError."""
-    try:
-        return spent.read_all(root)
-    except (ledger.LedgerError, OSError) as error:
-        raise UsageError(str(error)) from error
-
-
 def describe_losses(root: Path) -> dict[str, values.Ledger]:
-    """The ledgers that lack part of the log, and so have no total. Raises UsageError."""
-    try:
-        losses = logged_spending.find_losses(root)
-    except (ledger.LedgerError, OSError) as error:
-        raise UsageError(str(error)) from error
+    """The ledgers that lack part of the log, and so have no total. Raises LedgerError and
+    OSError."""
     return {
         name: values.Ledger(
             name=name,
@@ -42,7 +30,7 @@ def describe_losses(root: Path) -> dict[str, values.Ledger]:
             limit=one.limit.epsilon if one.limit else None,
             delta=one.limit.delta if one.limit else 1e-5,
         )
-        for name, one in losses.items()
+        for name, one in logged_spending.find_losses(root).items()
     }
 
 

@@ -16,7 +16,9 @@ from fedoperator.owner.site import Snapshot
 from fedoperator.owner.state import audit, ledgers, outcomes
 from fedoperator.owner.state.requests import Describer, Draft
 from fedoperator.sites.records.audit import log
+from fedoperator.sites.records.ledger import spent
 from fedoperator.sites.records.results.history import Entry, History
+from fedtrain.privacy.ledger import LedgerError
 
 _COPY = "This is a copy of a site's records, so it says nothing about what has happened since."
 _NO_LEDGER = (
@@ -64,10 +66,10 @@ def describe_site(
         except (UsageError, OSError) as error:
             gaps.append(f"The audit log cannot be read: {error}.")
         try:
-            known = ledgers.read(records.root)
+            known = spent.read_all(records.root)
             keeps_ledgers = bool(known) or (site.folder is not None and not is_copy)
             lost = ledgers.describe_losses(records.root) if keeps_ledgers and digest else {}
-        except UsageError as error:
+        except (LedgerError, UsageError, OSError) as error:
             gaps.append(f"The privacy ledger cannot be read: {error}.")
         if known == {} and not lost and digest is not None and digest.totals.trainings:
             known = None
@@ -88,9 +90,8 @@ def describe_site(
     )
     page = _describe_consents(describer, history)
     page = replace(page, gaps=[escape.line(gap) for gap in gaps], ledgers=_recall_ledgers(snapshot))
-    page = replace(
-        page, is_stopped=page.is_stopped and not is_copy, is_new=page.is_new and not is_copy
-    )
+    if is_copy:
+        page = replace(page, is_stopped=False, is_new=False)
     exposures = {uid: entry.exposure for uid, entry in history.items()}
     if known is not None:
         names = dict(_list_names(snapshot, history))
@@ -100,9 +101,7 @@ def describe_site(
         page = replace(page, ledgers=list(cards.values()))
     if digest is not None:
         charges = None if known is None else ledgers.count_charges(known)
-        logged = audit.describe_log(digest, charges, is_live=is_live)
-        sent = [replace(one, exposure=exposures.get(one.uid)) for one in logged.sent]
-        page = replace(page, log=replace(logged, sent=sent))
+        page = replace(page, log=audit.describe_log(digest, charges, exposures, is_live=is_live))
     if root is not None:
         ended = outcomes.collect(
             root, history, site.server.namespace if isinstance(site, ClusterSite) else None

@@ -7,6 +7,7 @@ from fedoperator.report.data.page_data import ReportData
 from fedoperator.report.html import markup, widgets
 from fedoperator.report.html.markup import Raw, element
 from fedoperator.verdicts import attendance
+from fedtrain.contract import Role
 
 _MAX_LINES = 6
 _FORGOTTEN = "the reason is no longer recorded"
@@ -45,7 +46,7 @@ def _list_missing(figures: ReportData) -> Iterator[tuple[str, str, str, list[str
     at_end = {*(result.missing_at_end if result else ()), *(status.missing_at_end or ())}
     others: dict[str, list[attendance.Absence]] = {}
     for one in figures.setbacks:
-        if one.is_trouble and not (one.is_update and one.round in published):
+        if one.is_trouble and not (one.role is Role.TRAIN and one.round in published):
             others.setdefault(one.task, []).append(one)
     for task, own in others.items():
         numbers = sorted({one.round for one in own})

@@ -66,28 +66,15 @@ def _render_metrics(training: Training, scores: ModelScores) -> Raw:
     if status.result is None and result_text.note_round(training, scores):
         when += ", so not for the latest model"
     about = ", ".join(filter(None, [totals.describe(name), when]))
-    rest = [
-        (
-            other,
-            markup.join(
-                [Exact(scores.metrics[other]), element("small", totals.describe(other))], " "
-            ),
-        )
-        for other in others
-    ]
-    untested = ("Untested labels", by_label.describe_untested(scores.label_scores) or None)
-    check = ("Memorization", widgets.prose(memorization.describe_check(scores)))
-    return markup.join(
-        [
-            widgets.answer(
-                markup.join([name, Exact(scores.metrics[name])], " "),
-                f"{about.capitalize()}; {better}."
-                if about
-                else f"{better[0].upper()}{better[1:]}.",
-            ),
-            widgets.facts([*_compare(training, scores, name), *rest, untested, check]),
-        ]
-    )
+    summary = f"{about.capitalize()}; {better}." if about else f"{better[0].upper()}{better[1:]}."
+    facts = list(_compare(training, scores, name))
+    for other in others:
+        basis = element("small", totals.describe(other))
+        facts.append((other, markup.join([Exact(scores.metrics[other]), basis], " ")))
+    facts.append(("Untested labels", by_label.describe_untested(scores.label_scores) or None))
+    facts.append(("Memorization", widgets.prose(memorization.describe_check(scores))))
+    headline = markup.join([name, Exact(scores.metrics[name])], " ")
+    return markup.join([widgets.answer(headline, summary), widgets.facts(facts)])
 
 
 def _compare(training: Training, scores: ModelScores, name: str) -> Iterator[tuple[str, Cell]]:

@@ -3,8 +3,8 @@
 const HEIGHT = 230;
 
 function extent(curve) {
-  const known = [...curve.centre, curve.initial, ...(curve.limit ? [0, curve.limit] : [])];
-  for (const ends of [curve.least, curve.greatest]) known.push(...ends.map((e) => e && e[1]));
+  const known = [...curve.center, curve.initial, ...(curve.limit ? [0, curve.limit] : [])];
+  for (const ends of [curve.minimum, curve.maximum]) known.push(...ends.map((e) => e && e[1]));
   const values = known.filter((v) => v !== null);
   const low = Math.min(...values), high = Math.max(...values);
   const size = Math.max(Math.abs(low), Math.abs(high));
@@ -33,11 +33,12 @@ function labels(svg, ends, x, top, bottom) {
 
 function drawCurve(figure) {
   const curve = found.curves[figure.dataset.curve];
+  curve.own = Object.entries(curve.by_participant);
   const place = figure.querySelector(".plot");
   const width = measure(place, figure.parentElement.children.length > 1 ? 0.5 : 1), rounds = found.trained;
   const svg = canvas(place, width, HEIGHT, `${curve.title}; use the arrow keys to move between rounds`);
   const named = curve.own.length <= 8 ? curve.own.map(([name]) => name) : [];
-  const longest = Math.max(curve.centreName.length, ...named.map((name) => name.length), 1);
+  const longest = Math.max(curve.center_name.length, ...named.map((name) => name.length), 1);
   const right = width - Math.min(longest * 7.2 + 22, width * 0.37), bottom = HEIGHT - 24;
   const [low, high] = extent(curve);
   const y = scale(low, high, bottom, 8);
@@ -59,7 +60,7 @@ function drawCurve(figure) {
     put(svg, "line", { x1: left, x2: right, y1: y(curve.initial), y2: y(curve.initial), class: "initial" });
   }
   const at = (values) => values.map((v, n) => (v === null ? null : [x(rounds[n]), y(v)]));
-  const ends = curve.least.map((e, n) => e && [x(rounds[n]), y(e[1]), y(curve.greatest[n][1])]);
+  const ends = curve.minimum.map((e, n) => e && [x(rounds[n]), y(e[1]), y(curve.maximum[n][1])]);
   // Some rounds measure nothing, and some participants miss rounds. Lines connect the known values;
   // a participant's line is dotted across the rounds that it missed.
   const band = ends.filter(Boolean);
@@ -72,7 +73,7 @@ function drawCurve(figure) {
     dots(svg, points, "dot own", 1.4, true);
     return [line, points];
   });
-  const centre = at(curve.centre);
+  const centre = at(curve.center);
   put(svg, "path", { d: path(centre.filter(Boolean)), class: "centre" });
   dots(svg, centre, "dot", rounds.length <= 40 ? 2.6 : 2, rounds.length > 40);
   const result = figure.dataset.curve.startsWith("model-") && centre[rounds.indexOf(found.result)];
@@ -83,7 +84,7 @@ function drawCurve(figure) {
   }
   const last = (points) => points.filter(Boolean).pop();
   const texts = named.length ? lines.map(([, points], n) => [named[n], last(points), "name own"]) : [];
-  texts.push([curve.centreName, last(centre), "centre-name"]);
+  texts.push([curve.center_name, last(centre), "centre-name"]);
   if (curve.initial !== null) texts.push(["initial", [right, y(curve.initial)], "initial-name"]);
   const shown = texts.filter(([, end]) => end).map(([name, end, kind]) => ({ name: clip(name, (width - right - 20) / 6.8), y: end[1], kind }));
   labels(svg, shown, right + 4, 8, bottom);
@@ -112,10 +113,10 @@ function close(lines, n, py) {
 
 function tooltipLines(curve, n, marked) {
   const lines = [`round ${found.trained[n]}`];
-  if (curve.centre[n] !== null) lines.push(`${curve.centreName}: ${curve.centre[n]}`);
+  if (curve.center[n] !== null) lines.push(`${curve.center_name}: ${curve.center[n]}`);
   if (marked >= 0) lines.push(`${curve.own[marked][0]}: ${curve.own[marked][1][n]}`);
-  if (curve.least[n]) {
-    for (const [words, [name, value]] of [["least", curve.least[n]], ["greatest", curve.greatest[n]]]) {
+  if (curve.minimum[n]) {
+    for (const [words, [name, value]] of [["least", curve.minimum[n]], ["greatest", curve.maximum[n]]]) {
       lines.push(`${words}: ${value}${name && `, ${name}`}`);
     }
   }

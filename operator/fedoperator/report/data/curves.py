@@ -5,6 +5,7 @@ import statistics
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from operator import attrgetter
+from typing import NamedTuple
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus
@@ -21,8 +22,7 @@ Values = tuple[float | None, ...]
 """The measured value of each round, or None for a round without a measured value."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ParticipantValue:
+class ParticipantValue(NamedTuple):
     """A round's minimum or maximum. `name` is empty if the round recorded only the range."""
 
     name: str
@@ -141,9 +141,8 @@ def budget_curves(training: Training, records: Sequence[FederatedRound]) -> list
         ("most spent", most),
         rounds,
     )
-    return (
-        [] if one.is_empty else [replace(one, limit=spec.budget.epsilon if spec.budget else None)]
-    )
+    limit = spec.budget.epsilon if spec.budget else None
+    return [] if one.is_empty else [replace(one, limit=limit)]
 
 
 def build_curve(

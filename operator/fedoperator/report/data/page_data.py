@@ -1,16 +1,15 @@
 """Collects everything that the HTML report shows from a training and its FederatedRounds."""
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
 from typing import Any
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import truncate
-from fedoperator.report.data import curves, participants, timing
+from fedoperator.report.data import curves, timing
 from fedoperator.report.data.curves import Curve
-from fedoperator.report.data.participants import Row
 from fedoperator.rounds.status.setbacks import list_setbacks
 from fedoperator.verdicts.attendance import Absence
 from fedoperator.verdicts.result import (
@@ -29,6 +28,7 @@ MAX_VALUES = 200_000
 _MIN_PARTICIPANTS = 5
 _MAX_MESSAGE = 400
 """Characters of a message in a round's JSON; the dropouts table has the full text."""
+_TASK_NUMBERS = ("attempt", "samples", "weight", "seconds", "norm", "cosine", "epsilon")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +48,6 @@ class ReportData:
     omitted_metrics: int
     budget: tuple[Curve, ...]
     updates: tuple[Curve, ...]
-    rows: tuple[Row, ...]
     setbacks: tuple[Absence, ...]
     max_participants: int
     """Maximum number of participants that the page shows one by one for a round."""
@@ -70,22 +69,19 @@ def collect(training: Training, records: Sequence[FederatedRound]) -> ReportData
     names = curves.metric_names(spec, trained)
     headline = find_headline(training, ordered) or ModelScores(round=0)
     measured, left_out = curves.metric_curves(spec, trained, find_initial(training, headline))
-    score = names[0] if names else ""
     each = 12 + 2 * len(names)
-    setbacks = tuple(list_setbacks(training, shown))
     return ReportData(
         training=training,
         records=shown,
         result=find_result(training, ordered),
         headline=headline,
         omitted_rounds=len(ordered) - len(shown),
-        score=score,
+        score=names[0] if names else "",
         curves=tuple(measured),
         omitted_metrics=left_out,
         budget=tuple(curves.budget_curves(training, trained)),
         updates=tuple(curves.update_curves(trained)),
-        rows=tuple(participants.build_rows(spec, trained, setbacks, score)),
-        setbacks=setbacks,
+        setbacks=tuple(list_setbacks(training, shown)),
         max_participants=max(_MIN_PARTICIPANTS, MAX_VALUES // (each * max(len(shown), 1))),
     )
 
@@ -97,24 +93,8 @@ def to_json(figures: ReportData) -> dict[str, Any]:
         "rounds": [_round_json(record, figures) for record in figures.records],
         "trained": [record.spec.round for record in figures.trained],
         "result": figures.result.round if figures.result and has_result(figures.training) else None,
-        "curves": {one.key: _curve_json(one) for one in everything},
-        "strips": [[row.name, row.strip] for row in figures.rows],
-        "words": participants.LEGEND,
+        "curves": {one.key: asdict(one) for one in everything},
         "phases": list(timing.PHASES),
-    }
-
-
-def _curve_json(one: Curve) -> dict[str, Any]:
-    return {
-        "title": one.title,
-        "centreName": one.center_name,
-        "centre": list(one.center),
-        "own": [[name, list(values)] for name, values in one.by_participant.items()],
-        "least": [e and [e.name, e.value] for e in one.minimum],
-        "greatest": [e and [e.name, e.value] for e in one.maximum],
-        "leftOut": one.omitted,
-        "limit": one.limit,
-        "initial": one.initial,
     }
 
 
@@ -133,7 +113,7 @@ def _round_json(record: FederatedRound, figures: ReportData) -> dict[str, Any]:
         "round": record.spec.round,
         "phase": status.phase,
         "offset": offset,
-        "spans": [[s.phase, s.start, s.end] for s in timing.spans(record)],
+        "spans": timing.spans(record),
         "quorum": timing.seconds_since_start(record, status.quorum_at),
         "published": timing.seconds_since_start(record, status.published_at),
         "invited": len(status.participants),
@@ -164,19 +144,11 @@ def _select_tasks(tasks: Sequence[TaskStatus], limit: int) -> list[TaskStatus]:
 
 def _task_json(record: FederatedRound, task: TaskStatus) -> dict[str, Any]:
     """The values of one participant's task as JSON, without unknown values."""
-    values: Mapping[str, object] = {
+    values = {name: curves.finite(getattr(task, name)) for name in _TASK_NUMBERS} | {
         "name": task.name,
         "state": task.state,
-        "attempt": task.attempt,
-        "failures": task.failures,
         "start": timing.seconds_since_start(record, task.started_at),
-        "samples": task.samples,
-        "weight": curves.finite(task.weight),
-        "seconds": curves.finite(task.seconds),
         "metrics": {k: v for k, v in sorted(task.metrics.items()) if curves.finite(v) is not None},
-        "norm": curves.finite(task.norm),
-        "cosine": curves.finite(task.cosine),
-        "epsilon": curves.finite(task.epsilon),
         "digest": task.digest,
         "reason": task.reason,
         "message": truncate(task.message or task.last_failure, _MAX_MESSAGE),

@@ -1,8 +1,8 @@
 """Computes the times of a round's phases, in seconds since the start of the round."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from datetime import datetime
+from typing import NamedTuple
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus
@@ -21,8 +21,7 @@ PHASES = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Span:
+class Span(NamedTuple):
     """A phase of a round; start and end in seconds since the round began."""
 
     phase: str

@@ -28,10 +28,6 @@ class Live:
     suspended: Mapping[str, bool] = field(default_factory=dict)
     is_opening: bool = False
 
-    @property
-    def log_url(self) -> str:
-        return f"{self.root}site/log.csv"
-
     def training_url(self, name: str) -> str:
         return f"{self.root}trainings/{quote(name, safe='')}"
 

@@ -11,7 +11,7 @@ from fedoperator.report.data import page_data
 from fedoperator.report.data.page_data import ReportData
 from fedoperator.report.html import forms, markup, shell, widgets
 from fedoperator.report.html.markup import Raw, element
-from fedoperator.report.pages import plots, sections, settings, sites_section
+from fedoperator.report.pages import participants, plots, sections, settings, sites_section
 from fedoperator.report.text import activity
 from fedoperator.report.text.closing_advice import Commands
 from fedoperator.report.text.sites_table import SiteView
@@ -67,7 +67,7 @@ def render(
         _render_answers(figures),
         *(widgets.section(key, title, inside) for key, title, inside in parts),
         element("div", id="tip", role="status", hidden=True, data_keep=True),
-        markup.embed_json("figures", page_data.to_json(figures)),
+        markup.embed_json("figures", page_data.to_json(figures) | participants.to_json(figures)),
     ]
     page = shell.Page(
         title=f"{training.name} - fedtrain report",
@@ -106,11 +106,8 @@ def _list_sections(
     elif sites_error:
         yield "sites", "Sites", widgets.notice(widgets.prose(sites_error), tone="warn")
     is_small = len(training.spec.participants) <= _FEW_PARTICIPANTS
-    label_scores = figures.headline.label_scores
-    opened = {
-        "who": is_small,
-        "labels": bool(by_label.describe_untested(label_scores)),
-    }
+    has_untested = bool(by_label.describe_untested(figures.headline.label_scores))
+    opened = {"who": is_small, "labels": has_untested}
     folds = [
         markup.collapsible(title, inside, key=key, is_open=opened.get(key, False))
         for key, title, inside in _list_details(figures)
@@ -123,7 +120,7 @@ def _list_details(figures: ReportData) -> Iterator[tuple[str, str, Raw]]:
     has_rounds = figures.records and not figures.training.spec.only_evaluates
     yield "labels", by_label.TITLE, sections.render_labels(figures)
     if has_rounds and figures.trained:
-        yield "who", "Participants", sections.render_participants(figures)
+        yield "who", "Participants", participants.render(figures)
     if has_rounds or figures.setbacks:
         yield "dropped", "Dropouts and retries", sections.render_dropouts(figures)
     if has_rounds:

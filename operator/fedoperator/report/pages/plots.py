@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from fedoperator.api.round import FederatedRound
 from fedoperator.report.answers import result
 from fedoperator.report.data import curves
-from fedoperator.report.data.curves import Curve, ParticipantValue
+from fedoperator.report.data.curves import Curve
 from fedoperator.report.data.page_data import ReportData
 from fedoperator.report.html import markup
 from fedoperator.report.html.markup import Cell, Exact, Raw, element
@@ -94,11 +94,7 @@ def _render_plot(one: Curve, figures: ReportData) -> Raw:
 
 def _curve_table(one: Curve, records: Sequence[FederatedRound]) -> Raw:
     headers = ["round#", f"{one.center_name}#"]
-    each = (
-        len(one.by_participant)
-        if len(one.by_participant) <= _MAX_COLUMNS and not one.omitted
-        else 0
-    )
+    each = 0 < len(one.by_participant) <= _MAX_COLUMNS and not one.omitted
     ends = not each and any(one.minimum)
     headers += [f"{name}#" for name in one.by_participant] if each else []
     headers += ["min#", "participant", "max#", "participant"] if ends else []
@@ -108,10 +104,7 @@ def _curve_table(one: Curve, records: Sequence[FederatedRound]) -> Raw:
         if each:
             row += [Exact(values[index]) for values in one.by_participant.values()]
         elif ends:
-            row += [*_extreme_cells(one.minimum[index]), *_extreme_cells(one.maximum[index])]
+            for end in (one.minimum[index], one.maximum[index]):
+                row += [Exact(end.value), end.name] if end else [None, None]
         rows.append(row)
     return markup.table(f"table-{one.key}", f"{one.title}, by round", headers, rows)
-
-
-def _extreme_cells(extreme: ParticipantValue | None) -> tuple[Cell, Cell]:
-    return (None, None) if extreme is None else (Exact(extreme.value), extreme.name)

@@ -7,7 +7,7 @@ from fedoperator.common.formatting import format_ranges
 from fedoperator.report.data import timing
 from fedoperator.report.data.page_data import MAX_ROUNDS, ReportData
 from fedoperator.report.html import markup
-from fedoperator.report.html.markup import Cell, Code, Exact, Raw
+from fedoperator.report.html.markup import Cell, Code, Raw
 from fedoperator.report.text import baselines_table, result_text, scores_table
 from fedoperator.verdicts import by_label
 from fedoperator.verdicts.attendance import Absence
@@ -19,11 +19,7 @@ _MAX_DROPOUTS = 300
 def render_baselines(figures: ReportData) -> Raw:
     """The table of the baselines and the fine-tuned models as HTML; empty without either."""
     found = baselines_table.tabulate(figures.training, records=figures.records)
-    if found is None:
-        return Raw()
-    headers = [*found.headers[:2], *(f"{head}#" for head in found.headers[2:])]
-    table = markup.table("table-baselines", found.title, headers, found.rows) if found.rows else ""
-    return markup.join([table, *map(markup.note, found.notes)])
+    return _render_table("table-baselines", found, texts=2) if found else Raw()
 
 
 def render_scores(figures: ReportData) -> Raw:
@@ -31,9 +27,14 @@ def render_scores(figures: ReportData) -> Raw:
     found = scores_table.tabulate(figures.training, figures.records)
     if found is None or not (found.rows or found.notes):
         return markup.note("No metrics have been reported yet.")
-    headers = [found.headers[0], *(f"{head}#" for head in found.headers[1:])]
-    table = markup.table("table-scores", scores_table.TITLE, headers, found.rows)
-    return markup.join([table if found.rows else None, *map(markup.note, found.notes)])
+    return _render_table("table-scores", found, texts=1)
+
+
+def _render_table(key: str, found: baselines_table.Table, texts: int) -> Raw:
+    """The first `texts` columns hold names, and the others numbers."""
+    headers = [*found.headers[:texts], *(f"{head}#" for head in found.headers[texts:])]
+    table = markup.table(key, found.title, headers, found.rows) if found.rows else ""
+    return markup.join([table, *map(markup.note, found.notes)])
 
 
 def render_labels(figures: ReportData) -> Raw:
@@ -59,31 +60,26 @@ def render_timing(figures: ReportData) -> Raw:
     headers += ["accelerators held, s#", "used, s#"] if accelerated else []
     rows = []
     for record, each in zip(figures.records, spent, strict=True):
-        seconds = [_seconds(each.get(phase)) for phase in phases]
-        row = _time_row(record, seconds)
-        rows.append(row + _accelerators(record) if accelerated else row)
+        status, measured, held = record.status, record.status.measured, record.status.accelerators
+        row: list[Cell] = [
+            record.spec.round,
+            f"{status.started_at:%Y-%m-%d %H:%M:%S}" if status.started_at else None,
+            *(_seconds(each.get(phase)) for phase in phases),
+            _seconds(timing.seconds_since_start(record, status.published_at)),
+            _count_accepted(record),
+            status.misses or None,
+            _bytes(measured.bytes) if measured and measured.bytes else None,
+            _bytes(measured.peak_memory) if measured else None,
+        ]
+        if accelerated:
+            row += [_seconds(held.held), _seconds(held.used)] if held else [None, None]
+        rows.append(row)
     return markup.table("table-time", "Round duration by phase, in seconds", headers, rows)
 
 
-def _time_row(record: FederatedRound, seconds: Sequence[Cell]) -> list[Cell]:
-    status = record.status
-    measured = status.measured
-    accepted = sum(p.state == "Accepted" for p in status.participants)
-    return [
-        record.spec.round,
-        f"{status.started_at:%Y-%m-%d %H:%M:%S}" if status.started_at else None,
-        *seconds,
-        _seconds(timing.seconds_since_start(record, status.published_at)),
-        f"{accepted}/{len(status.participants)}" if status.participants else "",
-        status.misses or None,
-        _bytes(measured.bytes) if measured and measured.bytes else None,
-        _bytes(measured.peak_memory) if measured else None,
-    ]
-
-
-def _accelerators(record: FederatedRound) -> list[Cell]:
-    known = record.status.accelerators
-    return [None, None] if known is None else [_seconds(known.held), _seconds(known.used)]
+def _count_accepted(record: FederatedRound) -> str:
+    tasks = record.status.participants
+    return f"{sum(task.state == 'Accepted' for task in tasks)}/{len(tasks)}" if tasks else ""
 
 
 def _bytes(count: int) -> Cell:
@@ -92,41 +88,6 @@ def _bytes(count: int) -> Cell:
 
 def _seconds(value: float | None) -> Cell:
     return None if value is None else Raw(f'<data value="{value:.3f}">{value:.1f}</data>')
-
-
-def render_participants(figures: ReportData) -> Raw:
-    """One row per participant, with a strip that shows its state in each round."""
-    headers = ["participant", "rounds", "accepted", "missed#", "lost attempts#", "samples#"]
-    headers += ["weight, mean#", "seconds, mean#"]
-    headers += [f"{figures.score}, last#"] if figures.score else []
-    rows: list[list[Cell]] = []
-    for index, row in enumerate(figures.rows):
-        cells: list[Cell] = [
-            row.name,
-            Raw(f'<span class="strip" data-strip="{index}" data-keep></span>'),
-            f"{row.accepted}/{row.invited}",
-            row.missed or None,
-            row.lost_attempts or None,
-            row.samples,
-            Exact(row.weight),
-            Exact(row.seconds),
-        ]
-        last = row.score if isinstance(row.score, str) else Exact(row.score)
-        rows.append([*cells, last] if figures.score else cells)
-    note = (
-        "Samples are from the last accepted round; weight and seconds are averaged over "
-        "accepted rounds"
-    )
-    if figures.training.spec.budget is not None:
-        note += "; with a privacy budget, samples are a noisy count of people"
-    if figures.training.spec.shares_noise:
-        note = "With shared noise, participants report no samples or seconds, and have no weights"
-    score = f"; {figures.score} is from the participant's latest evaluation of a shared model"
-    notes = f"{note}{score if figures.score else ''}."
-    legend = markup.element("div", class_="legend strip", id="strip-legend", data_keep=True)
-    headers, rows = markup.drop_empty_columns(headers, rows)
-    table = markup.table("table-who", "Current and former participants", headers, rows, notes)
-    return markup.join([legend, table])
 
 
 def render_dropouts(figures: ReportData) -> Raw:
@@ -173,7 +134,7 @@ def _lineage_rows(
             number,
             Code(model.digest),
             f"round {base} + {accepted} updates" if number else "initial model",
-            f"{accepted}/{len(record.status.participants)}" if record.status.participants else "",
+            _count_accepted(record),
             Code(model.path),
         ]
 

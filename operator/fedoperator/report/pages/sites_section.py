@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
+from fedoperator.api.site import SiteTraining
 from fedoperator.protocol import site_status_text
 from fedoperator.report.html import markup, widgets
 from fedoperator.report.html.markup import Cell, Raw
@@ -32,7 +33,7 @@ _TONES: dict[str, Tone] = {
 
 def render(sites: Sequence[SiteView], *, has_ended: bool, shows_activity: bool = True) -> Raw:
     """Sites that need attention come first. After the training, none needs a connection."""
-    worded = [_word_activity(view) for view in sites]
+    worded = [replace(view, trainings=list(map(_word_activity, view.trainings))) for view in sites]
     headers, texts = sites_table.tabulate(worded, None, of_one_training=True)
     found = [dict(zip(headers, row, strict=True)) for row in texts]
     found.sort(key=lambda row: (row["consent"] == "Given", row["state"] == "Connected"))
@@ -48,15 +49,10 @@ def render(sites: Sequence[SiteView], *, has_ended: bool, shows_activity: bool =
     return markup.join([table, problems])
 
 
-def _word_activity(view: SiteView) -> SiteView:
+def _word_activity(training: SiteTraining) -> SiteTraining:
     """Say in plain words that a site waits for consent, as every site does at first."""
-    trainings = []
-    for training in view.trainings:
-        if site_status_text.is_awaiting_consent(training):
-            trainings.append(training.replace(activity="waiting for consent"))
-        else:
-            trainings.append(training)
-    return replace(view, trainings=trainings)
+    is_waiting = site_status_text.is_awaiting_consent(training)
+    return training.replace(activity="waiting for consent") if is_waiting else training
 
 
 def _render_cell(text: str, column: str, has_ended: bool) -> Cell:

@@ -2,32 +2,23 @@
 `describe` and the report."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.common import escape
 from fedoperator.common.formatting import align_columns, format_score
+from fedoperator.report.text.baselines_table import Table
 from fedoperator.verdicts import main_metric
 from fedtrain.contract import select_scores
 
-TITLE = "Scores by participant"
+_TITLE = "Scores by participant"
 _MAX_ROWS = 20
 _MAX_WIDTH = 120
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ScoresTable:
-    """A row for each participant that has reported. notes: what is missing, and why."""
-
-    headers: tuple[str, ...]
-    rows: list[tuple[str, ...]]
-    notes: list[str]
-
-
 def tabulate(
     training: Training, records: Sequence[FederatedRound | None], names: Sequence[str] = ()
-) -> ScoresTable | None:
+) -> Table | None:
     """The table of all metrics or those in `names`, or None if the training has rounds or its
     evaluation has not begun."""
     spec = training.spec
@@ -47,7 +38,7 @@ def tabulate(
     ]
     if spec.budget is not None and spec.evaluator is None:
         notes.append("With a privacy budget, the scores stay on each participant's scratch volume.")
-    return ScoresTable(headers=("participant", "samples", *names), rows=rows, notes=notes)
+    return Table(title=_TITLE, headers=("participant", "samples", *names), rows=rows, notes=notes)
 
 
 def format_lines(
@@ -66,7 +57,7 @@ def format_lines(
     return [*_format_table(narrow, _MAX_ROWS), "`fedtrain describe --all` shows more metrics."]
 
 
-def _format_table(table: ScoresTable | None, limit: int) -> list[str]:
+def _format_table(table: Table | None, limit: int) -> list[str]:
     """Up to `limit` rows, and as many notes."""
     if table is None or not (table.rows or table.notes):
         return []
@@ -74,4 +65,4 @@ def _format_table(table: ScoresTable | None, limit: int) -> list[str]:
     lines += map(escape.line, table.notes[:limit])
     if more := len(table.rows[limit:]) + len(table.notes[limit:]):
         lines.append(f"and {more} more participants, which `fedtrain describe --all` shows")
-    return ["", f"{TITLE}:", *lines]
+    return ["", f"{table.title}:", *lines]

@@ -42,7 +42,7 @@ def describe(agent: Agent, now: datetime) -> Iterator[tuple[str, SiteActivity]]:
     """The consents about which there is something to say, by name. Raises ClusterError."""
     if agent.is_cut_off:
         yield WHOLE_SITE, SiteActivity(updated_at=now, lacks="Gateway")
-    problems = dict(_list_problems(agent))
+    problems = find_problems(agent)
     for name, consent in agent.consents.read_all().items():
         if consent is None or consent.spec.allow is None:
             continue
@@ -63,13 +63,14 @@ def describe(agent: Agent, now: datetime) -> Iterator[tuple[str, SiteActivity]]:
             yield name, shown
 
 
-def _list_problems(agent: Agent) -> Iterator[tuple[str, str]]:
-    """The consent of each open task that is held up, and why."""
-    started = agent.runner.statuses()
+def find_problems(agent: Agent) -> dict[str, str]:
+    """Why open tasks are held up, by the names of their consents."""
+    started, found = agent.runner.statuses(), {}
     for offer in agent.list_open_offers():
         record, workload = agent.records[offer.id], started.get(offer.id)
         problem = record.problem or record.unrecorded
         if problem is None and workload is not None and not workload.finished:
             problem = workload.problem
         if problem is not None and not reasons.has_trait(problem.reason, reasons.Trait.PASSES):
-            yield consent_name(offer), truncate(f"{problem.reason}: {problem.message}", 2000)
+            found[consent_name(offer)] = truncate(f"{problem.reason}: {problem.message}", 2000)
+    return found

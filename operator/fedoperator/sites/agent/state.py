@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 
 from fedoperator.api.consent_status import Blocker
 from fedoperator.common import escape
-from fedoperator.common.formatting import truncate
 from fedoperator.protocol.listing import CLOSED_PREFIX, OfferedTask
 from fedoperator.protocol.notices import TrainingNotice
 from fedoperator.protocol.offers import Offer, Progress
@@ -23,7 +22,6 @@ from fedoperator.sites.agent.models import base_models, unfinished_downloads
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.results.keeper import ResultKeeper
 from fedoperator.sites.agent.runner.base import Runner
-from fedoperator.sites.agent.steps import JOB_REFUSED
 from fedoperator.sites.agent.task_notes import TaskNotes
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transfers import Transfers
@@ -31,7 +29,6 @@ from fedoperator.sites.agent.transport.client import GatewayClient
 from fedoperator.sites.agent.unsent.data_files import Scan
 from fedoperator.sites.agent.unsent.origins import Origin, Worker
 from fedoperator.sites.records import base_cache, storage
-from fedoperator.sites.records.consent.coverage import consent_name
 from fedoperator.sites.records.restores import Tokens
 from fedtrain.contract import ProgressRecord
 
@@ -203,14 +200,6 @@ class Agent:
         """The gateway also lists finished tasks, but their files are no longer needed."""
         listed = (*(self.tasks or {}).values(), *self.probes.values())
         return [one.offer for one in listed if one.offer and not one.is_finished]
-
-    def explain_refusal(self, name: str) -> str | None:
-        """Why the Job for an open task of the consent `name` was refused, if it was."""
-        for offer in self.list_open_offers():
-            problem = self.records[offer.id].problem
-            if problem and problem.reason == JOB_REFUSED and consent_name(offer) == name:
-                return truncate(f"{problem.reason}: {problem.message}", 2000)
-        return None
 
     def remove_unneeded(self) -> None:
         tasks, started = (self.tasks or {}).items(), self.runner.statuses()

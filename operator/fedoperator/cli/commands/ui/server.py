@@ -56,7 +56,8 @@ class Server:
     """
 
     def __init__(self, target: Target, guard: Guard, ends: str = "never") -> None:
-        self._ends, self._asked_at, self._has_shown_end = ends, -_LAST_WAIT, asyncio.Event()
+        self._ends, self._has_shown_end = ends, asyncio.Event()
+        self._asked_at = -_LAST_WAIT
         self._target, self._guard, self._root = target, guard, f"/{guard.token}/"
         self._reading, self._changing = ThreadPoolExecutor(1), ThreadPoolExecutor(1)
         self._checking = ThreadPoolExecutor(1)
@@ -188,13 +189,12 @@ async def serve(target: Target, listener: Listener, *, is_attached: bool) -> Non
     token, stop = secrets.token_urlsafe(24), asyncio.Event()
     guard = Guard(token=token, hostname=listener.address.host)
     server = Server(target, guard, "later" if is_attached else "never")
+    loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:  # as under nohup
-            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+            loop.add_signal_handler(number, stop.set)
     if is_attached:
-        asyncio.get_running_loop().add_signal_handler(
-            signal.SIGTERM, lambda: asyncio.create_task(server.show_end(stop))
-        )
+        loop.add_signal_handler(signal.SIGTERM, lambda: loop.create_task(server.show_end(stop)))
     log = logging.StreamHandler()
     log.setFormatter(_TokenFilter(token))
     logging.basicConfig(handlers=[log])
