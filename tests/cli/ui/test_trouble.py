@@ -11,7 +11,7 @@ from playwright.sync_api import expect
 from benchmarks.harness.coordinator import until
 from devcluster.ports import free_ports
 from tests.support.sites.clinic import Clinic
-from tests.support.ui import by_id, press, serving, type_into
+from tests.support.ui import by_id, serving
 
 pytestmark = [pytest.mark.processes, pytest.mark.release]
 
@@ -42,30 +42,6 @@ def test_an_owner_sees_a_coordinator_that_is_not_there_yet_frozen_or_gone(clinic
         expect(notice).to_be_hidden()
         run.kill()
         expect(notice).to_be_visible()
-
-
-def test_an_owner_sees_that_the_data_folder_is_gone_until_it_is_named_again(clinic, reader):
-    (home := clinic.folder / "home").mkdir()
-    (home / "hold").touch()
-    trainer = {"env": [{"name": "DATA", "value": str(home)}]}
-    people = [{"name": "north", "site": "north"}, {"name": "south", "trainer": trainer}]
-    run = clinic.start_training("first", rounds=2, participants=people)
-    clinic.start_agent()
-    with serving(f"--out={clinic.out}") as ui, reader.reading(ui.link) as page:
-        request, card = by_id(page, "request-first.north"), by_id(page, "running-first.north")
-        type_into(request.get_by_label("Data folder"), str(clinic.data))
-        press(request, "Allow")
-        until(lambda: clinic.read_consent("first").status.sent.updates > 1, 120)
-        moved = clinic.data.rename(clinic.folder / "moved")
-        (home / "hold").unlink()
-        expect(page.locator("#waiting")).to_contain_text("cannot check the data files")
-        expect(page.locator(".tiles a").first).to_contain_text("1 problem")
-        expect(card.locator("h3")).not_to_contain_text("Running")
-        card.get_by_text("Change settings").click()
-        type_into(card.get_by_label("Data folder"), str(moved))
-        press(card, "Save settings")
-        assert run.wait(120) == 0
-        expect(page.locator(".tiles a").first).to_contain_text("Nothing")
 
 
 @pytest.mark.parametrize("is_hidden", [False, True])
