@@ -327,7 +327,8 @@ def test_the_last_phase_has_the_own_layers_and_the_personal_model(begun: Any) ->
         rnd.submit(samples=1)
     (folder,) = (begun.scratch / "digits-0123-456/north/personal").iterdir()
     assert sorted(entry.name for entry in folder.iterdir()) == [
-        *("metrics.json", "model.safetensors", "personal.safetensors")
+        *("manifest.json", "metrics.json", "model.safetensors"),
+        *("personal.safetensors", "schema.json"),
     ]
     assert set(json.loads((folder / "metrics.json").read_text())["after"]) == {
         *("loss", "personal_loss")

@@ -51,7 +51,7 @@ def test_the_owner_refuses_a_request(tmp_path, reader, route):
     consents.check(an_offer(), NOW)
     with opening(reader, tmp_path / "site", route) as page:
         press(page, "Refuse")
-        expect(page.get_by_text("Requests that you have refused (1)")).to_be_visible()
+        expect(page.get_by_text("refused or withdrawn from (1)")).to_be_visible()
     assert consents.read(NAME).is_refused
 
 

@@ -14,7 +14,7 @@ from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.api.participant import Scratch
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.results import figures
-from fedoperator.sites.records.results import final_models
+from fedoperator.sites.records.results import adapted, final_models
 from fedoperator.sites.records.results.history import Entry, History
 from fedtrain.contract import ParticipantTask, Role, build_acknowledgement
 from fedtrain.privacy import ledger
@@ -83,11 +83,22 @@ def test_a_site_with_a_limit_gets_its_figures_its_errors_and_its_model(
     np.testing.assert_allclose(load_file(own / "model.safetensors")["w"], start + 1)
     card = (own / "README.md").read_text()
     assert "this model is not private" in card
-    assert ("| Differential privacy | none |" in card) == has_files
+    assert "| Differential privacy | none |" in card
     found = final_models.read_result(shared).figures["north"]
     gains = [one["sum"] - start.sum() for one in (found.alone, found.together, found.adapted)]
     assert gains == pytest.approx([8, 0, 4], abs=1e-4)
     assert "| alone | shared | fine-tuned |" in (shared / "README.md").read_text()
+
+
+def test_the_bare_tensors_of_an_older_image_are_copied_with_a_card(tmp_path: Path) -> None:
+    (source := tmp_path / "scratch/personal/2-1").mkdir(parents=True)
+    (source / "model.safetensors").write_text("tensors")
+    origin = final_models.Origin(name="digits")
+    result = final_models.StoredResult(uid="u", round=2, digest="d", origin=origin)
+    out = tmp_path / "adapted/north"
+    adapted.store(tmp_path / "scratch", source, out, result, lambda *_: pytest.fail("no manifest"))
+    assert (out / "model.safetensors").read_text() == "tensors"
+    assert "this model is not private" in (out / "README.md").read_text()
 
 
 def test_an_agent_that_cannot_mount_the_scratch_reads_the_tasks_note(tmp_path: Path) -> None:

@@ -116,7 +116,7 @@ def test_a_training_that_the_limit_holds_back_waits_for_the_owner(site: OwnedSit
 def test_a_refusal_can_be_taken_back(site: OwnedSite) -> None:
     site.consents.check(offer(), NOW)
     site.consents.save(NAME, specs.refuse_spec(site.consents.read(NAME)))
-    assert "Nothing waits for your answer. Requests that you have refused (1)" in site.read()
+    assert "for your answer. Trainings that you have refused or withdrawn from (1)" in site.read()
     assert "/token/site/allow" in render_live(site.root)
 
 
