@@ -36,17 +36,10 @@ def render(site: SitePage, live: Live | None) -> Raw:
     cards = [_render_sent(site, sent) for sent in log.sent[:_SHOWN_TRAININGS]]
     if more := len(log.sent[_SHOWN_TRAININGS:]):
         cards.append(markup.note(f"{pluralize(more, 'older training')} are only in the CSV."))
-    return join(
-        [
-            _render_verdict(log),
-            widgets.notice(terms.explain_unlogged(log.unlogged), tone="warn")
-            if log.unlogged
-            else None,
-            *(cards or [element("p", "The log lists no result that has left.", class_="empty")]),
-            markup.note(_LIMITS),
-            _render_lines(log, live) if log.lines else None,
-        ]
-    )
+    gap = widgets.notice(terms.explain_unlogged(log.unlogged), tone="warn")
+    empty = element("p", "The log lists no result that has left.", class_="empty")
+    parts = [_render_verdict(log), gap if log.unlogged else None, *(cards or [empty])]
+    return join([*parts, markup.note(_LIMITS), _render_lines(log, live) if log.lines else None])
 
 
 def _render_verdict(log: Log) -> Raw:

@@ -17,6 +17,7 @@ from fedtrain.contract.spending import PrivateTraining
 from fedtrain.privacy import accounting
 from fedtrain.privacy.accounting import shares
 from fedtrain.privacy.ledger import Ledger as Ledger
+from fedtrain.privacy.ledger import LedgerError as LedgerError
 from fedtrain.privacy.ledger import gaps
 
 

@@ -18,7 +18,6 @@ from fedoperator.owner.state.requests import Describer, Draft
 from fedoperator.sites.records.audit import log
 from fedoperator.sites.records.ledger import spent
 from fedoperator.sites.records.results.history import Entry, History
-from fedtrain.privacy.ledger import LedgerError
 
 _COPY = "This is a copy of a site's records, so it says nothing about what has happened since."
 _NO_LEDGER = (
@@ -69,7 +68,7 @@ def describe_site(
             known = spent.read_all(records.root)
             keeps_ledgers = bool(known) or (site.folder is not None and not is_copy)
             lost = ledgers.describe_losses(records.root) if keeps_ledgers and digest else {}
-        except (LedgerError, UsageError, OSError) as error:
+        except (ledgers.LedgerError, UsageError, OSError) as error:
             gaps.append(f"The privacy ledger cannot be read: {error}.")
         if known == {} and not lost and digest is not None and digest.totals.trainings:
             known = None

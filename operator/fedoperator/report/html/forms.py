@@ -113,9 +113,8 @@ def render_roster(live: Live, name: str, fields: Sequence[Field]) -> Raw:
 def render_limit(live: Live, ledger: str, fields: Sequence[Field]) -> Raw:
     key, question = f"limit-{ledger}", "Set this limit? What trainings use never comes back."
     button = _render_button(f"{live.root}site/limit", "Set the limit", question)
-    return _render_form(
-        key, f"Limit of the ledger {ledger}", {}, _render_fields(key, fields), button
-    )
+    title = f"Limit of the ledger {ledger}"
+    return _render_form(key, title, {}, _render_fields(key, fields), button)
 
 
 def render_settle(live: Live, name: str, uid: str, fields: Sequence[Field]) -> Raw:

@@ -142,10 +142,8 @@ def _lineage_rows(
 def render_omissions(figures: ReportData) -> Raw:
     """A note about rounds and participants that the page leaves out; empty if the page has all."""
     parts = []
-    if figures.omitted_rounds:
-        parts.append(
-            f"{figures.omitted_rounds} earlier rounds (a report shows the last {MAX_ROUNDS})"
-        )
+    if count := figures.omitted_rounds:
+        parts.append(f"{count} earlier rounds (a report shows the last {MAX_ROUNDS})")
     first = figures.records[0].spec.round if figures.records else 0
     if first > 1 and not figures.omitted_rounds:
         parts.append(f"rounds before {first}, which have been deleted (spec.history)")
