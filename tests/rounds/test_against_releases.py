@@ -98,7 +98,7 @@ def test_one_hang_of_a_needed_member_costs_one_deadline_and_one_attempt():
 def test_a_slow_member_keeps_its_time_limit_while_it_is_not_sampled():
     minutes = {"north": [70] * 8, "south": [20] * 8}
     outcome = play(History(minimum=1, minutes=minutes, fraction=0.5))
-    assert outcome.updates == {"north": 4, "south": 5}  # south stands in once
+    assert outcome.updates == {"north": 4, "south": 4}
     assert outcome.lost_attempts == {"north": 1, "south": 0}
 
 

@@ -16,6 +16,7 @@ _EXPLANATIONS = {
     "SiteAway": "its site was not connected",
     "SiteNotReady": "its site was not ready",
     "Late": "it missed the deadline",
+    "Replaced": "it could not start",
     BUDGET_SPENT: "too little privacy budget was left",
     "Quarantined": "it was excluded after repeated failures",
     "ScriptFailed": "its script failed",
