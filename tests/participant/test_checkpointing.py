@@ -9,6 +9,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
@@ -19,7 +20,14 @@ import pytest
 
 from fedtrain import rounds
 from fedtrain.checkpoint import round_state, storage
-from fedtrain.contract import SCRATCH_ENV, SCRATCH_EPHEMERAL_ENV, TASK_ENV, UNSAVED, ModelRef
+from fedtrain.contract import (
+    ADVANCED,
+    SCRATCH_ENV,
+    SCRATCH_EPHEMERAL_ENV,
+    TASK_ENV,
+    UNSAVED,
+    ModelRef,
+)
 from fedtrain.distributed.checkpoint_sync import SyncMessage, SyncSteps, check_same_step
 from fedtrain.errors import ContractError
 from fedtrain.files.tensorfile import TensorFile
@@ -200,6 +208,45 @@ def test_a_step_that_outlasts_the_grace_period_ends_unsaved(attempts: Attempts) 
     running.process.send_signal(signal.SIGTERM)
     ended = running.end(seconds=20)
     assert (ended.message.reason, ended.message.result) == ("Terminated", {UNSAVED: True})
+
+
+CRASHES = """\
+import os, time
+import numpy as np
+from fedtrain import rounds
+
+for rnd in rounds({"w": np.zeros(4, np.float32)}):
+    for step in range(rnd.resume(every=2).get("step", 0), int(os.environ["UNTIL"])):
+        rnd.step(step=step + 1)
+    time.sleep(600 * ("FEDTRAIN_HANG_TIMEOUT" in os.environ))
+    raise RuntimeError
+"""
+
+
+def test_a_failure_says_whether_its_attempt_has_saved_a_new_checkpoint(attempts: Attempts) -> None:
+    attempts.write(CRASHES)
+    command = [sys.executable, str(attempts.script)]
+    ends = [attempts.run(1, command=command, UNTIL=step) for step in "123"]
+    ends.append(attempts.run(1, command=command, UNTIL="5", FEDTRAIN_HANG_TIMEOUT="1"))
+    assert [one.message.result for one in ends] == [{}, {ADVANCED: True}, {}, {ADVANCED: True}]
+
+
+MARKS_A_CHECKPOINT = """\
+from fedtrain.supervisor import outcome
+outcome.mark_advanced()
+raise RuntimeError
+"""
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("budget", [None, {"epsilon": 3, "delta": 1e-5, "rounds": 2}])
+def test_with_a_budget_a_failure_never_tells_of_a_checkpoint(attempts: Attempts, budget) -> None:
+    attempts.write(CRASHES)
+    attempts.script.write_text(MARKS_A_CHECKPOINT)
+    task = replace(attempts.exchange.train(), budget=budget)
+    command, env = [sys.executable, str(attempts.script)], {SCRATCH_ENV: str(attempts.scratch)}
+    message = attempts.exchange.start(command, task, env=env).end().message
+    assert (message.reason, ADVANCED in message.result) == ("ScriptFailed", budget is None)
 
 
 FAILS_WITH_WORKERS = """\

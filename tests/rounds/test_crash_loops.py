@@ -13,13 +13,15 @@ from fedoperator.rounds.decide import needs_sites
 from fedoperator.rounds.observed import Failure, Observed
 from fedtrain.contract import Role
 from tests.support.rounds.resident_simulator import a_resident_cluster
-from tests.support.rounds.simulator import SimulatedCluster, a_cluster, a_training
+from tests.support.rounds.simulator import SimulatedCluster, a_cluster, a_training, with_a_budget
 
 MINUTE, HOUR = timedelta(minutes=1), timedelta(hours=1)
 GPU = {"image": "digits", "command": ["train"], "resources": {"limits": {"nvidia.com/gpu": "1"}}}
 
 
-def crash(cluster: SimulatedCluster, after: timedelta, failure: Failure = Failure.COUNTED) -> Any:
+def crash(
+    cluster: SimulatedCluster, after: timedelta, failure: Failure = Failure.COUNTED, **result: Any
+) -> Any:
     """Let south's next attempt run and fail. Returns how long it had waited for that attempt."""
     since = cluster.now
     while not [key for key in cluster.settle().active_tasks() if key.participant == "south"]:
@@ -27,7 +29,7 @@ def crash(cluster: SimulatedCluster, after: timedelta, failure: Failure = Failur
     waited, key = cluster.now - since, cluster.task("south")
     cluster.mark_ready(key)
     cluster.settle().now += after
-    cluster.fail(key, failure)
+    cluster.fail(key, failure, **result)
     cluster.settle()
     return waited
 
@@ -55,6 +57,31 @@ def test_the_waits_grow_until_the_attempts_run_a_seventeenth_of_the_time(make):
     cluster = needing_south(make(2))
     hours = [crash(cluster, 30 * MINUTE) // HOUR for _ in range(12)]
     assert hours == [0, 0, 0, 2, 3, 4, 5, 6, 7, 8, 8, 8]
+
+
+@pytest.mark.parametrize("make", [a_cluster, a_resident_cluster])
+def test_a_new_checkpoint_excuses_ten_crashes_in_a_round(make):
+    cluster = needing_south(make(2))
+    hours = [crash(cluster, 30 * MINUTE, advanced=True) // HOUR for _ in range(15)]
+    assert hours == [0] * 13 + [2, 3]
+
+
+@pytest.mark.parametrize("retries", [0, 2])
+def test_an_excused_crash_neither_uses_nor_restores_a_retry(retries):
+    cluster = needing_south(a_cluster(3, retries=retries))
+    for _ in range(retries + 1):
+        crash(cluster, HOUR, advanced=True)
+        assert cluster.participant("south").state == "Retrying"
+        assert cluster.training.status.phase == "Training"
+        crash(cluster, HOUR)
+    assert cluster.participant("south").state == "Failed"
+
+
+def test_no_checkpoint_excuses_bad_data_or_a_crash_with_a_budget():
+    plain, private = a_cluster(2), with_a_budget(a_cluster(2, retries=0))
+    for cluster, failure in ((plain, Failure.DATA), (private, Failure.COUNTED)):
+        crash(needing_south(cluster), HOUR, failure, advanced=True)
+        assert cluster.participant("south").state == "Failed"
 
 
 @pytest.mark.parametrize("failure", [Failure.COUNTED, Failure.DATA])

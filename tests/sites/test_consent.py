@@ -216,6 +216,11 @@ def test_settings_reach_the_trainer_unchanged_because_participants_sign_them() -
         Offer.from_document(an_offer({"sealing": [1]}).to_document())
 
 
+def test_of_a_crash_the_gateway_keeps_only_that_it_saved_a_checkpoint() -> None:
+    said = {"state": "Failed", "exit": int(Exit.TRY_AGAIN), "result": {"advanced": 7, "more": 1}}
+    assert Progress.from_report(said).result == {"advanced": True}
+
+
 def test_a_site_reports_whose_updates_a_key_holder_does_not_accept() -> None:
     said: dict[str, Any] = {"state": "Failed", "result": {"unsigned": ["north", "No name", 5]}}
     said["exit"] = int(Exit.VERDICTS)

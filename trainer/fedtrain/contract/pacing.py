@@ -3,6 +3,7 @@
 import signal
 
 __all__ = [
+    "ADVANCED",
     "AGGREGATOR_THREADS",
     "HEAD_START_SHARE",
     "PATCH_THREADS",
@@ -20,6 +21,9 @@ HEAD_START_SHARE = 1 / 3
 
 TIME_IS_UP = signal.SIGALRM
 """The signal that makes `fedtrain.launch` give up a checkpoint before its grace period ends."""
+
+ADVANCED = "advanced"
+"""A key in the result of a failed attempt that has saved a checkpoint, unless it has a budget."""
 
 UNSAVED = "unsaved"
 """A key in the result of a stopped launcher whose script neither saved nor submitted its round."""

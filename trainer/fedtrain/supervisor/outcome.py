@@ -18,7 +18,7 @@ from pathlib import Path
 from types import TracebackType
 
 from fedtrain.common import atomic, file_status
-from fedtrain.contract import OUTCOME_ENV, Exit, Message, Role
+from fedtrain.contract import ADVANCED, OUTCOME_ENV, UNSAVED, Exit, Message, Role
 from fedtrain.errors import FedtrainError
 from fedtrain.log import PREFIX
 from fedtrain.supervisor import gpu_errors
@@ -36,6 +36,7 @@ _PUBLISHED = "-published"
 _BUDGET = "-budget"
 _READY = "-ready"
 _UNSAVED = "-unsaved"
+_ADVANCED = "-advanced"
 
 _WATCHDOG = r"[Ww]atchdog caught collective operation timeout|Aborting process on rank \d+"
 _LOST_TYPES = frozenset({"DistBackendError", "DistNetworkError", "DistStoreError"})
@@ -92,7 +93,12 @@ def mark_published() -> None:
     The aggregator may delete the published receipt before the script ends.
     """
     _mark(_PUBLISHED)
-    mark_saved()
+    _unmark(_UNSAVED, _ADVANCED)
+
+
+def mark_advanced() -> None:
+    """Tell `fedtrain.launch` that the current task has saved a checkpoint."""
+    _mark(_ADVANCED)
 
 
 def mark_unsaved() -> None:
@@ -102,8 +108,7 @@ def mark_unsaved() -> None:
 
 def mark_saved() -> None:
     """Take back `mark_unsaved`, because all of the round is in a checkpoint or a result."""
-    if (prefix := os.environ.get(OUTCOME_ENV)) is not None:
-        Path(f"{prefix}{_UNSAVED}").unlink(missing_ok=True)
+    _unmark(_UNSAVED)
 
 
 def mark_budget() -> None:
@@ -123,6 +128,12 @@ def _mark(suffix: str) -> None:
             Path(f"{prefix}{suffix}").touch()
 
 
+def _unmark(*suffixes: str) -> None:
+    if (prefix := os.environ.get(OUTCOME_ENV)) is not None:
+        for suffix in suffixes:
+            Path(f"{prefix}{suffix}").unlink(missing_ok=True)
+
+
 def was_published(prefix: Path) -> bool:
     return file_status.exists(Path(f"{prefix}{_PUBLISHED}"))
 
@@ -131,8 +142,14 @@ def was_ready(prefix: Path | None) -> bool:
     return prefix is not None and file_status.exists(Path(f"{prefix}{_READY}"))
 
 
-def is_unsaved(prefix: Path | None) -> bool:
-    return prefix is not None and file_status.exists(Path(f"{prefix}{_UNSAVED}"))
+def read_flags(prefix: Path | None, *, is_stopped: bool, has_budget: bool) -> dict[str, bool]:
+    """The result of a failed task. With a budget, a checkpoint would tell how far it got."""
+    flags = {}
+    if prefix is not None and is_stopped and file_status.exists(Path(f"{prefix}{_UNSAVED}")):
+        flags[UNSAVED] = True
+    if prefix is not None and not has_budget and file_status.exists(Path(f"{prefix}{_ADVANCED}")):
+        flags[ADVANCED] = True
+    return flags
 
 
 def had_budget(prefix: Path | None) -> bool:
