@@ -6999,8 +6999,8 @@ spec:
                   rule: self.name == 'Custom' || !(has(self.class) || has(self.parameters))
                 default: {}
               selection:
-                description: A random subset of the participants in each round, reproducible from
-                  the seed.
+                description: A subset of the participants in each round. They take turns, in a new
+                  random order for each cycle, which is reproducible from the seed.
                 properties:
                   fraction:
                     default: 1.0
@@ -7047,8 +7047,9 @@ spec:
                     default: Retry
                     description: 'What happens if too few participants report. Retry: the operator
                       keeps the reported updates and invites the failed participants again, with as
-                      many new participants as the quorum lacks. Late ones get twice the time, up
-                      to ten deadlines. Fail: the training fails. Default: Retry.'
+                      many new participants as the quorum lacks. A sample runs no more at once than
+                      its size. Late ones get twice the time, up to ten deadlines. Fail: the training
+                      fails. Default: Retry.'
                     enum:
                     - Retry
                     - Fail
@@ -7253,7 +7254,8 @@ spec:
               retries:
                 default: 2
                 description: 'Number of retries for each participant in a round. Preemptions, node
-                  drains and a full exchange volume do not count. Default: 2.'
+                  drains, a full exchange volume and up to ten crashes after a new checkpoint do not
+                  count. Default: 2.'
                 maximum: 100
                 minimum: 0
                 type: integer
@@ -11218,6 +11220,43 @@ spec:
                 additionalProperties:
                   minimum: 0
                   type: number
+              turns:
+                maxProperties: 1000
+                type: object
+                x-kubernetes-map-type: atomic
+                description: With a sample, the last cycle in which each participant had its turn
+                  before this round.
+                additionalProperties:
+                  type: integer
+              earlierUpdates:
+                maxProperties: 1000
+                type: object
+                x-kubernetes-map-type: atomic
+                description: With a sample, the number of each participant's accepted updates before
+                  this round.
+                additionalProperties:
+                  type: integer
+              startedWith:
+                maxLength: 253
+                title: text
+                type: string
+                description: A copy of the training's field, from which an erased status is restored.
+              recipeDefaults:
+                description: The values of spec.recipe that fedtrain has chosen for SFT, and that
+                  the training keeps.
+                properties:
+                  epochs:
+                    type: number
+                    description: Epochs in each round, if the manifest gives no length.
+                  learningRate:
+                    type: number
+                    description: Peak learning rate of LoRA, if the manifest gives none.
+                  schedule:
+                    type: string
+                    description: Schedule of that rate, if the manifest gives none.
+                    enum:
+                    - Linear
+                type: object
               misses:
                 description: Number of times that the round missed its quorum, or lacked key holders.
                 type: integer
@@ -11287,6 +11326,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -11318,8 +11361,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11421,6 +11464,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -11452,8 +11499,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11558,6 +11605,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -11589,8 +11640,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11690,6 +11741,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -11721,8 +11776,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -11846,6 +11901,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -11877,8 +11936,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11979,6 +12038,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -12010,8 +12073,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12128,6 +12191,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -12159,8 +12226,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -12348,6 +12415,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -12379,8 +12450,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12632,6 +12703,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -12663,8 +12738,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12846,6 +12921,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -12877,8 +12956,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12983,6 +13062,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -13014,8 +13097,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -13133,6 +13216,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -13164,8 +13251,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string

@@ -318,6 +318,43 @@ spec:
                 additionalProperties:
                   minimum: 0
                   type: number
+              turns:
+                maxProperties: 1000
+                type: object
+                x-kubernetes-map-type: atomic
+                description: With a sample, the last cycle in which each participant had its turn
+                  before this round.
+                additionalProperties:
+                  type: integer
+              earlierUpdates:
+                maxProperties: 1000
+                type: object
+                x-kubernetes-map-type: atomic
+                description: With a sample, the number of each participant's accepted updates before
+                  this round.
+                additionalProperties:
+                  type: integer
+              startedWith:
+                maxLength: 253
+                title: text
+                type: string
+                description: A copy of the training's field, from which an erased status is restored.
+              recipeDefaults:
+                description: The values of spec.recipe that fedtrain has chosen for SFT, and that
+                  the training keeps.
+                properties:
+                  epochs:
+                    type: number
+                    description: Epochs in each round, if the manifest gives no length.
+                  learningRate:
+                    type: number
+                    description: Peak learning rate of LoRA, if the manifest gives none.
+                  schedule:
+                    type: string
+                    description: Schedule of that rate, if the manifest gives none.
+                    enum:
+                    - Linear
+                type: object
               misses:
                 description: Number of times that the round missed its quorum, or lacked key holders.
                 type: integer
@@ -387,6 +424,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -418,8 +459,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -521,6 +562,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -552,8 +597,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -658,6 +703,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -689,8 +738,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -790,6 +839,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -821,8 +874,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -946,6 +999,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -977,8 +1034,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -1079,6 +1136,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -1110,8 +1171,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1228,6 +1289,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -1259,8 +1324,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -1448,6 +1513,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -1479,8 +1548,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1732,6 +1801,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -1763,8 +1836,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1946,6 +2019,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -1977,8 +2054,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -2083,6 +2160,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -2114,8 +2195,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -2233,6 +2314,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -2264,8 +2349,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string

@@ -2315,8 +2315,8 @@ spec:
                   rule: self.name == 'Custom' || !(has(self.class) || has(self.parameters))
                 default: {}
               selection:
-                description: A random subset of the participants in each round, reproducible from
-                  the seed.
+                description: A subset of the participants in each round. They take turns, in a new
+                  random order for each cycle, which is reproducible from the seed.
                 properties:
                   fraction:
                     default: 1.0
@@ -2363,8 +2363,9 @@ spec:
                     default: Retry
                     description: 'What happens if too few participants report. Retry: the operator
                       keeps the reported updates and invites the failed participants again, with as
-                      many new participants as the quorum lacks. Late ones get twice the time, up
-                      to ten deadlines. Fail: the training fails. Default: Retry.'
+                      many new participants as the quorum lacks. A sample runs no more at once than
+                      its size. Late ones get twice the time, up to ten deadlines. Fail: the training
+                      fails. Default: Retry.'
                     enum:
                     - Retry
                     - Fail
@@ -2569,7 +2570,8 @@ spec:
               retries:
                 default: 2
                 description: 'Number of retries for each participant in a round. Preemptions, node
-                  drains and a full exchange volume do not count. Default: 2.'
+                  drains, a full exchange volume and up to ten crashes after a new checkpoint do not
+                  count. Default: 2.'
                 maximum: 100
                 minimum: 0
                 type: integer

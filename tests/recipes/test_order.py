@@ -11,7 +11,9 @@ import pytest
 
 from fedtrain import Round
 from fedtrain.contract import BASE_ENV, DATA_ENV, SCRATCH_ENV, count_drawn, count_steps, history
+from fedtrain.errors import ContractError
 from fedtrain.participant.exchange_store import Store
+from fedtrain.recipes.parameters import read_parameters
 from fedtrain.recipes.sft.objective import NextTokenObjective
 from fedtrain.recipes.training import context, time_limit
 from fedtrain.recipes.training.batches import RoundBatches
@@ -111,6 +113,37 @@ def test_an_epoch_in_several_rounds_learns_each_record_once(site, capfd, residen
     assert sorted(first) == sorted(second) == WORDS
     assert first != second
     assert "all rounds together" not in capfd.readouterr().err
+
+
+def test_a_sampled_member_continues_after_its_own_updates_and_is_not_warned(site, capfd):
+    site.begin()
+    name, sample = site.task().participant, {"rounds": 10, "epochs": 2 / 3, "expectedRounds": 3}
+    numbers = enumerate((2, 6, 7))
+    site.run(*(site.task(at, earlierUpdates={name: n, "other": 1}, **sample) for n, at in numbers))
+    assert Counter(site.seen) == dict.fromkeys(WORDS, 2)
+    assert "all rounds together" not in capfd.readouterr().err
+
+
+@pytest.mark.promise
+def test_no_count_of_updates_makes_a_member_train_on_less_than_the_others(site):
+    site.begin()
+    site.run(site.task(2, epochs=0.5, earlierUpdates={site.task().participant: 10**30}))
+    assert len(site.seen) == len(WORDS) / 2
+
+
+@pytest.mark.parametrize("counts", [3, {"north": -1}, {"north": 0.5}, {"north": True}])
+def test_earlier_updates_must_be_counts(counts):
+    with pytest.raises(ContractError, match=r"^earlierUpdates") as raised:
+        read_parameters("SFT", {"earlierUpdates": counts}, lora=False)
+    assert raised.value.reason == "BadParameter"
+
+
+def test_a_duration_counts_only_the_rounds_that_a_sampled_member_can_expect(site, capfd):
+    site.begin()
+    site.patch.setattr(time_limit, "monotonic", itertools.count(0, 30).__next__)
+    for attempt, expected in enumerate((12, 13), 1):
+        site.run(site.task(1, attempt, rounds=50, expectedRounds=expected, seconds=60, batchSize=4))
+        assert ("train for 4.4 epochs" in capfd.readouterr().err) == (expected == 13)
 
 
 def test_an_interrupted_round_continues_its_slice(site):

@@ -1,6 +1,7 @@
 """The end of a training names the participants that the model lacks, wholly or at the end."""
 
 import json
+from collections import Counter
 
 from fedoperator.api.baseline_status import Baselines, ParticipantScores
 from fedoperator.cli.commands import describe
@@ -121,11 +122,13 @@ def test_a_participant_that_sampling_skips_at_the_end_is_not_missing():
 
 def test_a_quarantine_loses_only_the_updates_that_sampling_would_have_asked_for():
     options = {"rounds": 20, "selection": {"fraction": 0.5}, "quorum": {"minimum": 1}}
-    healthy = play(a_cluster(4, **options)).rounds.values()
-    asked = sum("east" in rnd.spec.invited for rnd in healthy)
     cluster = play(a_cluster(4, **options), east=range(21))
-    assert sum("east" in rnd.spec.invited for rnd in cluster.rounds.values()) < asked
-    assert cluster.training.status.lost_updates == asked
+    turns = Counter(
+        task.name for rnd in cluster.rounds.values() for task in rnd.status.participants
+    )
+    asked, lost = turns.pop("east"), cluster.training.status.lost_updates
+    assert asked < lost
+    assert all(abs(count - lost) <= 1 for count in turns.values()), "all have a turn in each cycle"
 
 
 def test_a_spent_budget_counts_as_missing_only_if_rounds_were_published_without_it():

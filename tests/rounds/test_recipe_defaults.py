@@ -2,16 +2,20 @@
 
 import json
 import random
+from collections import Counter
 
 import pytest
 
 from fedoperator.api.status import TrainingStatus
+from fedoperator.rounds.jobs.building import preview_workload
+from fedoperator.rounds.observed import AttemptKey
 from fedoperator.rounds.status import training_status
 from fedoperator.rounds.status.warnings import of_training
 from fedoperator.tracking import run_data
 from fedtrain import contract
 from fedtrain.contract import BALANCED, Role, compute_weights
-from tests.support.rounds.simulator import a_cluster, a_training
+from fedtrain.identity.statements import digest_task
+from tests.support.rounds.simulator import a_cluster, a_training, sealed, with_a_budget
 
 SFT = {"name": "SFT", "data": {"files": ["*.jsonl"], "holdOut": 0.1}}
 HEAD = {"name": "TextClassification", "labels": ["a", "b"], "freezeBase": True, "steps": 20}
@@ -77,6 +81,15 @@ def start_with_earlier_release(recipe=None, **spec):
     cluster = start(None, recipe={"schedule": "Constant"} | (recipe or {}), **spec)
     status = cluster.training.status.replace(started_with=None, recipe_defaults=None)
     cluster.training = cluster.training.replace(status=status)
+    for name, rnd in cluster.rounds.items():
+        cluster.rounds[name] = rnd.with_status(started_with=None, recipe_defaults=None)
+    return cluster
+
+
+def erase_status(cluster):
+    cluster.training = cluster.training.replace(status=TrainingStatus())
+    for record in cluster.rounds.values():
+        cluster.training = training_status.restore(cluster.training, record)
     return cluster
 
 
@@ -93,12 +106,78 @@ def test_a_training_of_an_earlier_release_keeps_its_length_and_rate():
         (start_with_earlier_release, {"learningRate": 0.01}, (1, 0.01, "Constant")),
     ],
 )
-def test_an_erased_status_changes_neither_length_nor_rate(begin, recipe, expected):
-    cluster = begin(recipe=recipe).in_round(2)
-    cluster.training = cluster.training.replace(status=TrainingStatus())
-    for record in cluster.rounds.values():
-        cluster.training = training_status.restore(cluster.training, record)
+@pytest.mark.parametrize("history", [1000, 2])
+def test_an_erased_status_changes_neither_length_nor_rate(begin, recipe, expected, history):
+    cluster = erase_status(begin(recipe=recipe, history=history).in_round(2))
     assert read_tasks(cluster.in_round(3)) == expected
+
+
+def test_a_status_that_is_erased_in_round_0_still_gets_the_defaults():
+    cluster = a_cluster(rounds=10, recipe=SFT, model=BASE, adapters={}).settle().succeed_all()
+    assert cluster.active_tasks(Role.INIT)
+    assert read_tasks(erase_status(cluster).in_round(1)) == (0.2, 0.0004, "Linear")
+
+
+HALF = {"selection": {"fraction": 0.5}}
+OF_A_SAMPLE = {"expectedRounds", "earlierUpdates"}
+
+
+def list_parameters(cluster, role=Role.TRAIN):
+    return [one.task.parameters for key, one in cluster.workloads.items() if key.role is role]
+
+
+def test_a_sampled_member_learns_only_of_its_own_accepted_updates():
+    cluster = start(participants=4, quorum={"minimum": 1}, **HALF).in_round(1)
+    lost = cluster.active_tasks(Role.TRAIN)[0]
+    cluster.succeed_all()
+    (aggregation,) = cluster.active_tasks(Role.AGGREGATE)
+    cluster.succeed(aggregation, verdicts="0.", reasons={"0": "NotFinite"})
+    assert cluster.settle().participant(lost.participant, 1).state == "Rejected"
+    accepted = Counter()
+    for rnd in erase_status(cluster.in_round(4)).run_to_end().rounds.values():
+        for task in rnd.status.participants:
+            key = AttemptKey(Role.TRAIN, rnd.spec.round, task.name, task.attempt)
+            given = cluster.workloads[key].task.parameters
+            assert given["earlierUpdates"] == {task.name: accepted[task.name]}
+            assert given["expectedRounds"] == 5
+            accepted[task.name] += task.state == "Accepted"
+
+
+def test_with_a_roster_all_sampled_members_sign_the_same_task():
+    members = sealed(5, selection={"fraction": 0.6})
+    cluster = start(**members).in_round(2)
+    tasks = [cluster.workloads[key].task for key in cluster.active_tasks(Role.TRAIN)]
+    assert {task.parameters["earlierUpdates"][task.participant] for task in tasks} == {0, 1}
+    assert len(set(map(digest_task, tasks))) == 1
+
+
+def test_one_consent_covers_the_parameters_of_all_tasks_of_a_sample():
+    cluster = start(participants=4, rounds=2, evaluation={}, **HALF)
+    names = preview_workload(cluster.training, "north").task.parameters.keys()
+    assert names >= OF_A_SAMPLE
+    for role in (Role.INIT, Role.TRAIN, Role.EVALUATE):
+        assert {*map(frozenset, list_parameters(cluster.run_to_end(), role))} == {frozenset(names)}
+
+
+@pytest.mark.parametrize("kind", ["no sample", "budget", "script", "0.11.0", None])
+def test_no_other_training_needs_a_new_image(kind):
+    given = {"recipe": None if kind == "script" else SFT, "model": BASE, "adapters": {}}
+    cluster = a_cluster(4, **given, **({} if kind == "no sample" else HALF))
+    if kind == "budget":
+        with_a_budget(cluster)
+    if kind in ("0.11.0", None):
+        status = cluster.training.status.replace(started_at=cluster.now, started_with=kind)
+        cluster.training = cluster.training.replace(status=status)
+    given = list_parameters(erase_status(cluster.in_round(2)).in_round(3))
+    given.append(preview_workload(cluster.training, "north").task.parameters)
+    assert all(OF_A_SAMPLE.isdisjoint(parameters) for parameters in given)
+
+
+@pytest.mark.parametrize(("recipe", "epochs"), [({}, 0.5), ({"epochs": 3}, 3)])
+def test_alone_makes_the_two_default_epochs_although_it_trains_in_every_round(recipe, epochs):
+    alone = {"evaluation": {"baselines": ["Alone"]}}
+    cluster = start(participants=4, rounds=4, recipe=recipe, **HALF, **alone).run_to_end()
+    assert [one["epochs"] for one in list_parameters(cluster, Role.ALONE)] == [epochs] * 4
 
 
 def test_a_fine_tuning_is_compared_with_the_length_that_the_rounds_have():

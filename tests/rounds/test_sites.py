@@ -40,9 +40,11 @@ def test_the_end_of_a_training_with_resident_pods_leaves_a_site_no_job(pods):
 
 @pytest.mark.thorough
 def test_a_site_keeps_a_job_and_so_its_script_while_it_is_not_invited():
-    training = a_training(pods="Resident", rounds=30, selection={"fraction": 0.5})
+    members = [*a_training().spec.to_dict()["participants"], {"name": "east"}, {"name": "west"}]
+    sample = {"participants": members, "selection": {"fraction": 0.25}}
+    training = a_training(pods="Resident", rounds=12, **sample)
     cluster, longest = ResidentCluster(training=training), 0
-    for number in range(1, 30):
+    for number in range(1, 12):
         cluster.in_round(number)
         rounds = [key.round for key in cluster.jobs if key.participant == "north"]
         assert 1 <= len(rounds) <= 3

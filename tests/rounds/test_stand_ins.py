@@ -7,6 +7,7 @@ import pytest
 
 from fedoperator.rounds.observed import STARTUP_GRACE, Failure
 from fedtrain.contract import Role
+from tests.support.rounds.resident_simulator import a_resident_cluster
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster
 
 HOUR = timedelta(hours=1)
@@ -75,6 +76,43 @@ def test_nobody_stands_in_for_a_task_that_waits_for_the_node_of_another():
     cluster.mark_ready(running)
     cluster.fail_to_start(waiting, "Unschedulable")
     assert wait(cluster, 9 * HOUR).active_tasks(Role.TRAIN) == [running, waiting]
+
+
+@LIMITS
+def test_a_site_that_is_away_costs_its_round_one_deadline(quorum, limit):
+    sites = [{"name": name, "site": name} for name in "abcd"]
+    cluster = a_cluster(sites, selection={"fraction": 0.5}, quorum=quorum).in_round(1)
+    for key in cluster.active_tasks(Role.TRAIN):
+        cluster._replace(key, at_site=True)
+    away = hold_up_first(cluster, "SiteAway")
+    assert list_training(wait(cluster, limit / 2)) == [away]
+    assert away not in list_training(wait(cluster, limit / 2))
+    assert cluster.succeed_all().round().status.phase == "Aggregating"
+
+
+def test_resident_pods_that_cannot_start_make_way_for_those_of_a_stand_in():
+    cluster = a_resident_cluster(4, selection={"fraction": 0.25}, quorum={}).in_round(1)
+    absent = hold_up_first(cluster, "ImagePullFailed")
+    (other,) = list_training(wait(cluster, HOUR))
+    assert {key.participant for key in cluster.resident_jobs()} == {other} != {absent}
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_member_that_lost_its_last_round_is_the_last_to_stand_in(seed):
+    cluster = a_sample(3, selection={"fraction": 0.3, "seed": seed})
+    first = hold_up_first(cluster, "ClaimMissing")
+    (present,) = list_training(wait(cluster, HOUR))
+    assert hold_up_first(cluster.in_round(2), "ClaimMissing") not in (first, present)
+    assert list_training(wait(cluster, HOUR)) == [present]
+
+
+def test_a_slow_member_gets_its_extra_time_before_another_stands_in():
+    cluster = a_sample(4, 1, quorum={"deadline": "1h"})
+    (slow,) = list_training(cluster)
+    for hours in (1, 2, 4):
+        cluster.mark_ready(cluster.task(slow))
+        assert list_training(wait(cluster.settle(), hours * HOUR)) == [slow]
+    assert cluster.participant(slow).attempt == 4
 
 
 def test_only_a_deadline_limits_how_long_an_owner_may_take_to_consent():
@@ -150,6 +188,17 @@ def test_without_a_deadline_a_round_gives_up_on_a_member_that_it_does_not_need(
     absent = hold_up_first(cluster, "ImagePullFailed", role)
     assert wait(cluster, HOUR / 3).task(absent, role)
     assert bool(wait(cluster, HOUR / 6).active_tasks(role)) == is_awaited
+
+
+@LIMITS
+def test_the_next_hosted_member_makes_the_initial_model_if_the_first_cannot_start(quorum, limit):
+    members = [{"name": "north"}, {"name": "far", "site": "far"}, {"name": "south"}]
+    cluster = a_cluster(members, selection={"fraction": 0.5}, quorum=quorum).settle().succeed_all()
+    assert hold_up_first(cluster, "ClaimMissing", Role.INIT) == "north"
+    assert wait(cluster, limit / 2).task("north", Role.INIT)
+    assert wait(cluster, limit / 2).task("south", Role.INIT)
+    assert "InitialModelReassigned" in [event.reason for event in cluster.events]
+    assert cluster.in_round(1).round(0).status.init.name == "south"
 
 
 def test_without_a_deadline_an_evaluation_waits_for_a_full_cluster():

@@ -5095,8 +5095,8 @@ spec:
                   rule: self.name == 'Custom' || !(has(self.class) || has(self.parameters))
                 default: {}
               selection:
-                description: A random subset of the participants in each round, reproducible from
-                  the seed.
+                description: A subset of the participants in each round. They take turns, in a new
+                  random order for each cycle, which is reproducible from the seed.
                 properties:
                   fraction:
                     default: 1.0
@@ -5143,8 +5143,9 @@ spec:
                     default: Retry
                     description: 'What happens if too few participants report. Retry: the operator
                       keeps the reported updates and invites the failed participants again, with as
-                      many new participants as the quorum lacks. Late ones get twice the time, up
-                      to ten deadlines. Fail: the training fails. Default: Retry.'
+                      many new participants as the quorum lacks. A sample runs no more at once than
+                      its size. Late ones get twice the time, up to ten deadlines. Fail: the training
+                      fails. Default: Retry.'
                     enum:
                     - Retry
                     - Fail
@@ -5349,7 +5350,8 @@ spec:
               retries:
                 default: 2
                 description: 'Number of retries for each participant in a round. Preemptions, node
-                  drains and a full exchange volume do not count. Default: 2.'
+                  drains, a full exchange volume and up to ten crashes after a new checkpoint do not
+                  count. Default: 2.'
                 maximum: 100
                 minimum: 0
                 type: integer
@@ -9316,6 +9318,43 @@ spec:
                 additionalProperties:
                   minimum: 0
                   type: number
+              turns:
+                maxProperties: 1000
+                type: object
+                x-kubernetes-map-type: atomic
+                description: With a sample, the last cycle in which each participant had its turn
+                  before this round.
+                additionalProperties:
+                  type: integer
+              earlierUpdates:
+                maxProperties: 1000
+                type: object
+                x-kubernetes-map-type: atomic
+                description: With a sample, the number of each participant's accepted updates before
+                  this round.
+                additionalProperties:
+                  type: integer
+              startedWith:
+                maxLength: 253
+                title: text
+                type: string
+                description: A copy of the training's field, from which an erased status is restored.
+              recipeDefaults:
+                description: The values of spec.recipe that fedtrain has chosen for SFT, and that
+                  the training keeps.
+                properties:
+                  epochs:
+                    type: number
+                    description: Epochs in each round, if the manifest gives no length.
+                  learningRate:
+                    type: number
+                    description: Peak learning rate of LoRA, if the manifest gives none.
+                  schedule:
+                    type: string
+                    description: Schedule of that rate, if the manifest gives none.
+                    enum:
+                    - Linear
+                type: object
               misses:
                 description: Number of times that the round missed its quorum, or lacked key holders.
                 type: integer
@@ -9385,6 +9424,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -9416,8 +9459,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9519,6 +9562,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -9550,8 +9597,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9656,6 +9703,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -9687,8 +9738,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9788,6 +9839,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -9819,8 +9874,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -9944,6 +9999,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -9975,8 +10034,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -10077,6 +10136,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -10108,8 +10171,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10226,6 +10289,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -10257,8 +10324,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -10446,6 +10513,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -10477,8 +10548,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10730,6 +10801,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -10761,8 +10836,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10944,6 +11019,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -10975,8 +11054,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -11081,6 +11160,10 @@ spec:
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
+                    excused:
+                      type: integer
+                      description: Number of further failed attempts, which do not count because they
+                        saved a checkpoint.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -11112,8 +11195,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When its last wait for resident pods ended, or when a fine-tuning
-                        found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, when its last wait for resident
+                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -11231,6 +11314,10 @@ spec:
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
+                  excused:
+                    type: integer
+                    description: Number of further failed attempts, which do not count because they
+                      saved a checkpoint.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -11262,8 +11349,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When its last wait for resident pods ended, or when a fine-tuning
-                      found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, when its last wait for resident
+                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string

@@ -1,11 +1,27 @@
-"""Selects the participants of a round at random, from a seed and the number of the round."""
+"""Selects the participants of a round in turn, in a new random order for each cycle."""
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 
 from fedoperator.api.participation import Selection
+from fedoperator.api.round import FederatedRound
+from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds.participants import quarantine
+from fedoperator.verdicts import attendance
 
 _NOBODY: Mapping[str, int] = {}
+
+
+def count_turns(spec: TrainingSpec, previous: FederatedRound | None) -> dict[str, int] | None:
+    """`RoundStatus.turns` after `previous`. Standing in, failing and being passed over for a
+    quarantine all use up a turn, and a new participant joins the current cycle."""
+    if previous is None or not spec.has_sample:
+        return None
+    turns = Counter(previous.status.turns)
+    asked = {task.name for task in previous.status.participants}
+    turns.update(asked | {one.name for one in attendance.list_absences(spec, previous)})
+    cycle = max(turns.values(), default=0)
+    return {name: max(turns[name], cycle - 1) for name in spec.by_name}
 
 
 def select(
@@ -15,15 +31,16 @@ def select(
     *,
     at_least: int = 1,
     quarantined: Mapping[str, int] = _NOBODY,
+    turns: Mapping[str, int] | None = None,
 ) -> tuple[str, ...]:
     """The sorted names of the participants that a round invites.
 
-    They are ranked by sha256(seed/round/name), so adding or removing one does not reorder the
+    They are ranked by sha256(seed/cycle/name), so adding or removing one does not reorder the
     others. `at_least` is the quorum, and `quarantined` participants are invited only if there are
     too few others.
     """
     ranked = quarantine.sort_quarantined_last(
-        selection.shuffle(names, round_number), quarantined, round_number
+        selection.shuffle(names, round_number, turns), quarantined, round_number
     )
     least = max(selection.minimum, at_least)
     wanted = max(selection.count_invited(len(ranked)), least)

@@ -159,7 +159,7 @@ class MemorizationCheck:
         (training, tests), ranks = self._records.read_splits(), self._ranks
         available = planned = len(training.records)
         if self._knows_order:
-            planned = min(available, self._settings.find_position(self._settings.rounds, available))
+            planned = min(available, self._settings.count_planned(available))
         names = sample.name_split(training), sample.name_split(tests)
         key = json.dumps([*names, planned, self._size, self._settings.quantization])
         stored: _Base | None = ranks.on_rank_zero(lambda: _load_base(task, key))
