@@ -162,9 +162,10 @@ class World:
         if is_unlucky and key.round in self.crashed_at:
             waited = cluster.jobs[key].created_at - self.crashed_at[key.round]
             self.longest_wait = max(self.longest_wait, waited)
+        is_early = key.attempt <= (1 if crossing.deadline else 4)  # more would miss the deadline
         if is_unlucky and crossing.trouble == "crashes":
             cluster.fail(key)
-        elif is_unlucky and crossing.trouble == "crashes after checkpoints" and key.attempt <= 4:
+        elif is_unlucky and crossing.trouble == "crashes after checkpoints" and is_early:
             cluster.fail(key, **({} if crossing.has_budget else {"advanced": True}))
             self.crashed_at[key.round] = cluster.now
         else:
@@ -249,8 +250,7 @@ def check_records(world: World) -> Iterator[str]:
             yield f"records are never drawn: {draws.count(0)} of {name}'s {len(draws)}"
         if max(draws) - min(draws) > 1:
             yield f"records are drawn unequally: {name}'s from {min(draws)} to {max(draws)} times"
-    # A member loses its turn if a full cluster has no room for it.
-    if max(updates.values()) - min(updates.values()) > 1 + (crossing.trouble == "full cluster"):
+    if max(updates.values()) - min(updates.values()) > 1:
         yield f"members train unequally often: {updates}"
 
 

@@ -100,10 +100,18 @@ def test_resident_pods_that_cannot_start_make_way_for_those_of_a_stand_in():
 @pytest.mark.parametrize("seed", range(4))
 def test_a_member_that_lost_its_last_round_is_the_last_to_stand_in(seed):
     cluster = a_sample(3, selection={"fraction": 0.3, "seed": seed})
-    first = hold_up_first(cluster, "ClaimMissing")
-    (present,) = list_training(wait(cluster, HOUR))
-    assert hold_up_first(cluster.in_round(2), "ClaimMissing") not in (first, present)
+    (first,) = cluster.active_tasks(Role.TRAIN)
+    cluster.fail(first, Failure.DATA)
+    (present,) = list_training(wait(cluster, timedelta()))
+    assert hold_up_first(cluster.in_round(2), "ClaimMissing") not in (first.participant, present)
     assert list_training(wait(cluster, HOUR)) == [present]
+
+
+def test_a_member_that_cannot_start_keeps_its_turn_once():
+    cluster = a_sample(5, 1)
+    absent = hold_up_first(cluster, "Unschedulable")
+    assert hold_up_first(wait(cluster, HOUR).in_round(2), "Unschedulable") == absent
+    assert absent not in list_training(wait(cluster, HOUR).in_round(3))
 
 
 def test_a_slow_member_gets_its_extra_time_before_another_stands_in():

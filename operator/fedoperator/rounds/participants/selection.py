@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from fedoperator.api.participation import Selection
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import TrainingSpec
-from fedoperator.rounds.participants import quarantine
+from fedoperator.rounds.participants import absence, quarantine
 from fedoperator.verdicts import attendance
 
 _NOBODY: Mapping[str, int] = {}
@@ -17,11 +17,14 @@ def count_turns(spec: TrainingSpec, previous: FederatedRound | None) -> dict[str
     quarantine all use up a turn, and a new participant joins the current cycle."""
     if previous is None or not spec.has_sample:
         return None
-    turns = Counter(previous.status.turns)
-    asked = {task.name for task in previous.status.participants}
-    turns.update(asked | {one.name for one in attendance.list_absences(spec, previous)})
-    cycle = max(turns.values(), default=0)
-    return {name: max(turns[name], cycle - 1) for name in spec.by_name}
+    turns, earlier = Counter(previous.status.turns), previous.spec.contributions
+    used = {task.name for task in previous.status.participants}
+    used |= {one.name for one in attendance.list_absences(spec, previous)}
+    # The cluster may have been full, so one that could not start keeps its turn, but only once.
+    replaced = {p.name for p in previous.status.participants if p.reason == absence.REPLACED}
+    turns.update(used - replaced.difference(earlier.missing if earlier else ()))
+    cycle = max([1, *turns.values()])
+    return {name: turns.get(name, cycle - 1) for name in spec.by_name}
 
 
 def select(
