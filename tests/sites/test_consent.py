@@ -203,7 +203,7 @@ def test_a_key_holder_reads_only_the_folder_of_a_set() -> None:
     opening = {"role": Role.OPEN, "output": "updates/hospital-a/3/opening-1"}
     known = an_offer({**opening, "sealing": {"gathered": "global/3/gathered-1", "seeds": ["b"]}})
     assert Offer.from_document(known.to_document()) == known
-    assert known.input_path == "global/3/gathered-1"
+    assert known.task.input == "global/3/gathered-1"
     for sealing in (None, {}, {"gathered": "../other/global/3/gathered-1"}, {"gathered": 5}):
         with pytest.raises(InvalidOffer, match=r"^sealing\.gathered: it is not the folder"):
             Offer.from_document(an_offer({**opening, "sealing": sealing}).to_document())

@@ -4,7 +4,7 @@ An error's `reason` is a CamelCase word for conditions, events and metric labels
 exit code of `fedtrain.launch`, which the Job's podFailurePolicy reads.
 """
 
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NoReturn
 
 from fedtrain.contract import Exit
 from fedtrain.contract import is_disk_full as is_disk_full
@@ -50,6 +50,11 @@ class TryAgain(FedtrainError):
 
 
 KINDS: tuple[type[FedtrainError], ...] = (ContractError, DataError, ExchangeError, TryAgain)
+
+
+def raise_terminated(*_: object) -> NoReturn:
+    """A handler for SIGTERM, which PID 1 of a pod would otherwise ignore."""
+    raise TryAgain("Terminated", "stopped by SIGTERM")
 
 
 def from_exit_code(exit_code: int, reason: str, message: str) -> FedtrainError:

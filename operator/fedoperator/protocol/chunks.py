@@ -19,17 +19,10 @@ MAX_CHUNK_BYTES = 32 * 1024 * 1024
 CRC_HEADER = "Fedtrain-CRC32"
 """Header with the CRC-32 of the chunk's bytes, as 8 hexadecimal digits."""
 
-_MODEL_FILE = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
-_MODEL_SUFFIXES = (".safetensors", ".json", ".txt", ".jinja")
 _PART = r"[A-Za-z0-9_][A-Za-z0-9_ .+-]{0,127}"
 _BASE_PATH = re.compile(rf"{_PART}(/{_PART}){{0,3}}")
 _RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
 _EMPTY = "bytes */0"
-
-
-def is_model_file(name: str) -> bool:
-    """Whether a file named `name` travels as a part of a model."""
-    return _MODEL_FILE.fullmatch(name) is not None and name.endswith(_MODEL_SUFFIXES)
 
 
 def is_base_file(name: str) -> bool:

@@ -16,8 +16,6 @@ from fedoperator.sites.agent.audit_recorder import describe_result
 from fedoperator.sites.agent.outgoing_files import Output
 from fedoperator.sites.agent.transport import upload
 from fedoperator.sites.agent.transport.client import GatewayClient
-from fedoperator.sites.gateway import upload_validation
-from fedoperator.sites.gateway.errors import RequestError
 from fedtrain import contract
 from fedtrain.contract import COUNTS_FILE, LabelCounts, Role
 from tests.support.sites.agent import SCRIPT, Agent, agent, over
@@ -91,8 +89,8 @@ def test_a_file_with_anything_else_does_not_leave(tmp_path: Path) -> None:
 
 
 def test_the_gateway_limits_their_size() -> None:
-    with pytest.raises(RequestError) as refused:
-        upload_validation.check_file(Role.EVALUATE, COUNTS_FILE, contract.COUNTS_SIZE_LIMIT + 1, 0)
+    with pytest.raises(contract.UploadRefused) as refused:
+        contract.check_upload(Role.EVALUATE, COUNTS_FILE, contract.COUNTS_SIZE_LIMIT + 1, 0)
     assert refused.value.reason == "FileTooLarge"
 
 

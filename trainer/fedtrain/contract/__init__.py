@@ -42,6 +42,7 @@ from fedtrain.contract.text_counts import *
 from fedtrain.contract.text_encodings import *
 from fedtrain.contract.text_templates import *
 from fedtrain.contract.training_facts import *
+from fedtrain.contract.uploads import *
 
 VERSION = "0.12.0"
 """Version of fedtrain; the operator and the trainer library are released together."""

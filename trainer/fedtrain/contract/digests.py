@@ -3,6 +3,7 @@
 import fnmatch
 import hashlib
 import json
+import re
 from collections.abc import Mapping, Sequence
 
 _COMMON_FILES = (
@@ -35,6 +36,14 @@ these files, and agents refuse all others."""
 
 TILE_BYTES = 16 * 1024 * 1024
 """Bytes in a tile, the unit in which tensors are hashed; another value changes every digest."""
+
+
+_MODEL_DIGEST = re.compile(r"(sha256|blake3):[0-9a-f]{64}([+]\1:[0-9a-f]{64})?")
+
+
+def parse_digest(value: object) -> str | None:
+    """The value if it is a digest, else None."""
+    return value if isinstance(value, str) and _MODEL_DIGEST.fullmatch(value) else None
 
 
 def join_digest(model: str, state: str | None) -> str:

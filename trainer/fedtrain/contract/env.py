@@ -71,6 +71,22 @@ HUB_ENV = "FEDTRAIN_HUB"
 HUB_TOKEN_ENV = "FEDTRAIN_HUB_TOKEN"  # noqa: S105 - the string is a variable's name, not a token
 """Token that the operator and the hub share; only the hub's pod has this variable."""
 
+FILES_ENV = "FEDTRAIN_FILES"
+"""Address (host:port) at which the hub serves the exchange volume, if that is not mounted."""
+
+FILES_KEY_ENV = "FEDTRAIN_FILES_KEY"
+"""The participant's key for that address, in hexadecimal digits. For the hub, the folder with all
+keys, each in a file that is named after its participant."""
+
+BASE_CLAIM_ENV = "FEDTRAIN_BASE_CLAIM"
+"""Folder where the hub mounts the claim with `FEDTRAIN_BASE`, if it serves that."""
+
+COPIES_ENV = "FEDTRAIN_COPIES"
+"""Folder in which a pod keeps what it copies from the hub, and so its `FEDTRAIN_ROOT`."""
+
+COPY_BASE_ENV = "FEDTRAIN_COPY_BASE"
+"""Set if the pod copies the base model too."""
+
 SITE_HUB_ENV = "FEDTRAIN_SITE_HUB"
 """Set if the hub is a site's agent. Nothing replaces such a hub, so the script ends without it."""
 

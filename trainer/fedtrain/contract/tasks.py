@@ -137,8 +137,17 @@ class ParticipantTask:
     sealing: SealingSettings | None = None
     probe: bool | None = None
 
+    @property
+    def input(self) -> str | None:
+        """The folder that the task reads: a global model, a key holder's update set, or none."""
+        if self.role is Role.OPEN and self.sealing is not None:
+            return str(self.sealing["gathered"])
+        return None if self.model is None else self.model.path
+
 
 PROBE_FIELD = "probe"
+SERVED_FIELD = "served"
+"""A key in the first task of a pod that must copy its files, so that older versions refuse it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -392,6 +401,7 @@ def decode_task(text: str) -> Task:
     kind = _KINDS.get(document.pop("kind", None))
     if kind is None:
         raise ValueError(f"{TASK_ENV} holds no task that this version of fedtrain knows")
+    document.pop(SERVED_FIELD, None)
     document["role"] = Role(document["role"])
     if document.get("model") is not None:
         document["model"] = ModelRef(**document["model"])

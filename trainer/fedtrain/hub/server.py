@@ -5,14 +5,15 @@ the whole volume, runs no user code, and opens no connections. Once a peer has a
 `fedtrain.hub.client`), each message is a line of JSON:
 
     A participant sends {"report": id, state, result}, for its own tasks only.
-    An operator sends {"tasks": {id: {carrier, task}}, "idleTimeout", "round", "over"}.
+    An operator sends {"tasks": {id: {carrier, task}}, "open", "idleTimeout", "round", "over"}.
     The hub sends {"task": ...} and {"end": 1} to participants.
     The hub sends {"reports": {id: ...}} to operators.
     Everyone sends {"beat": 1} as a heartbeat.
 
 A Job's first task comes with the Job, and the operator always sends the complete list of further
 ones. The hub stores nothing that its peers cannot send again, so a crash costs only a restart. It
-runs the aggregator's tasks itself, in `aggregator_worker`.
+runs the aggregator's tasks itself, in `aggregator_worker`. If participants do not mount the volume,
+it also runs `file_server`, which accepts the outputs of the tasks whose ids are in "open".
 """
 
 import asyncio
@@ -29,6 +30,7 @@ from typing import Any
 from fedtrain.common.job_log import log
 from fedtrain.contract import (
     CARRIER_ENV,
+    FILES_ENV,
     HUB_BEAT,
     HUB_ENV,
     HUB_FILE,
@@ -48,7 +50,7 @@ from fedtrain.contract import (
     select_retained_tasks,
     task_id,
 )
-from fedtrain.errors import ContractError, TryAgain
+from fedtrain.errors import ContractError, FedtrainError, TryAgain
 from fedtrain.hub.aggregator_worker import AggregatorWorker, build_report
 from fedtrain.hub.client import Authenticator
 from fedtrain.hub.idle_pods import IdlePods
@@ -60,6 +62,7 @@ from fedtrain.hub.message_reader import (
     MessageReader,
     parse_message,
 )
+lazy from fedtrain.hub.file_server import FileServerProcess
 
 MAX_CONNECTIONS = 1024
 """Limit for the connections of one participant, which needs one connection for each rank."""
@@ -94,8 +97,8 @@ TryTask = Callable[[Mapping[str, str]], tuple[Exit, Message]]
 def run_hub(environment: Mapping[str, str], prepared: Message, try_task: TryTask) -> Message:
     """Run the hub until the operator says that the training is over.
 
-    Raises ContractError if the address or token is invalid, OSError if the hub cannot listen, and
-    TryAgain after SIGTERM.
+    Raises ContractError if the address or token is invalid, OSError if the hub cannot listen,
+    TryAgain after SIGTERM, and the error with which its file server has ended.
     """
     address = environment[HUB_ENV]
     name, _, port = address.rpartition(":")
@@ -104,17 +107,20 @@ def run_hub(environment: Mapping[str, str], prepared: Message, try_task: TryTask
     token = environment.get(HUB_TOKEN_ENV, "")
     if len(token) < 16:
         raise ContractError("BadTask", f"{HUB_TOKEN_ENV} needs 16 characters or more")
-    hub = Hub(Path(environment.get(ROOT_ENV, MOUNT)), token, environment, try_task)
-    hub.report_first_task(environment[TASK_ENV], prepared)
     # In a pod, `name` is the name of a Service, so listen on all addresses. Under `fedtrain run`,
     # each hub has a local address of its own.
     host = name if name.startswith("127.") or name == "localhost" else None
+    root = Path(environment.get(ROOT_ENV, MOUNT))
+    hub = Hub(root, token, environment, try_task)
+    hub.report_first_task(environment[TASK_ENV], prepared)
+    if FILES_ENV in environment:
+        hub.files = FileServerProcess(environment, root, host)
     try:
-        terminated = asyncio.run(hub.serve(host, int(port)))
+        failure = asyncio.run(hub.serve(host, int(port)))
     finally:
         hub.close()
-    if terminated:
-        raise TryAgain("Terminated", "stopped by SIGTERM")
+    if failure is not None:
+        raise failure
     return Message(message="the training is over")
 
 
@@ -142,6 +148,7 @@ class Hub:
         self, root: Path, token: str, environment: Mapping[str, str], try_task: TryTask
     ) -> None:
         self.root = root
+        self.files: FileServerProcess | None = None
         self._try_task = try_task
         self._token = token.encode()
         self._environment = {k: v for k, v in environment.items() if k != HUB_TOKEN_ENV}
@@ -159,16 +166,20 @@ class Hub:
         self._stop = asyncio.Event()
         self._disconnected_at = -HUB_SILENCE
         """When a participant's connection last broke; it may be about to reconnect."""
-        self._terminated = False
+        self._failure: FedtrainError | None = None
 
     def report_first_task(self, task: str, message: Message) -> None:
         """Report to the operator that the first task of the hub's process is done."""
         self._store_own_report(task_id(decode_task(task)), build_report(Exit.OK, message))
 
-    async def serve(self, host: str | None, port: int) -> bool:
-        """Run the hub until the training is over or SIGTERM comes; return whether SIGTERM came."""
+    async def serve(self, host: str | None, port: int) -> FedtrainError | None:
+        """Run the hub until the training is over, or else return why it had to stop."""
         loop = asyncio.get_running_loop()
-        loop.add_signal_handler(signal.SIGTERM, self._terminate)
+        loop.add_signal_handler(
+            signal.SIGTERM, self._fail, TryAgain("Terminated", "stopped by SIGTERM")
+        )
+        if (files := self.files) is not None:
+            loop.add_reader(files.child.pipe, lambda: self._fail(files.explain_exit()))
         server = await asyncio.start_server(
             self._handle_connection, host, port, limit=READ_SIZE, reuse_address=True
         )
@@ -179,13 +190,15 @@ class Hub:
             beat.cancel()
             for peer in (*self._participants, *self._operators):
                 peer.writer.close()
-        return self._terminated
+        return self._failure
 
     def close(self) -> None:
         self._worker.kill()
+        if self.files is not None:
+            self.files.child.kill()
 
-    def _terminate(self) -> None:
-        self._terminated = True
+    def _fail(self, error: FedtrainError) -> None:
+        self._failure = self._failure or error
         self._stop.set()
 
     async def _send_heartbeats(self) -> None:
@@ -326,6 +339,8 @@ class Hub:
 
     def _set_tasks(self, message: Mapping[str, Any]) -> None:
         self._tasks = dict(message["tasks"])
+        if self.files is not None:
+            self.files.set_open_tasks(message.get("open") or [])
         self._idle_timeout = message.get("idleTimeout")
         oldest = int(message.get("round") or 0) - 2
         kept = select_retained_tasks(self._reports, self._tasks, oldest)

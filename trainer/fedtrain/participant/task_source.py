@@ -2,11 +2,20 @@
 
 import os
 from collections.abc import Iterator
+from concurrent import futures
 from pathlib import Path
 
-from fedtrain.contract import OUTCOME_ENV, LogMark, ParticipantTask, Role, parse_result, task_id
+from fedtrain.contract import (
+    HUB_SILENCE,
+    OUTCOME_ENV,
+    LogMark,
+    ParticipantTask,
+    Role,
+    parse_result,
+    task_id,
+)
 from fedtrain.distributed.collective import Ranks
-from fedtrain.hub import resident_client
+from fedtrain.hub import pod_copy, resident_client
 from fedtrain.supervisor import outcome, roster_report, task_warnings
 
 
@@ -24,6 +33,8 @@ class TaskSource:
         self._received: ParticipantTask | None = first
         """The last task that the hub sent to this rank, or None if there are no more tasks."""
         self._done = {task_id(first)}
+        self._sender = futures.ThreadPoolExecutor(1)
+        self._delivery: futures.Future[None] | None = None
 
     @property
     def is_resident(self) -> bool:
@@ -41,14 +52,24 @@ class TaskSource:
             if self._hub is not None and self._ranks.rank == 0:
                 self._hub.report_ready(task)
             yield task
+            if self._hub is not None:
+                pod_copy.push(task)  # so that every rank waits for the hub outside of collectives
+            if self._delivery is not None:
+                self._delivery.result()
             task = self._next_task()
 
     def report_done(self, task: ParticipantTask, receipt: str) -> None:
+        def deliver(hub: resident_client.ResidentClient) -> None:
+            pod_copy.push(task)
+            hub.report_done(task, roster_report.add_terms(task.role, result))
+
         outcome.mark_published()
         if self._hub is not None and self._ranks.rank == 0:
             result = parse_result(task.role, receipt, self.root / task.output)
             result = task_warnings.collect(result, os.environ.get(OUTCOME_ENV))
-            self._hub.report_done(task, roster_report.add_terms(task.role, result))
+            # The other ranks may go on to a collective, which must not wait out a lost hub.
+            self._delivery = self._sender.submit(deliver, self._hub)
+            futures.wait([self._delivery], HUB_SILENCE)
 
     def _next_task(self) -> ParticipantTask | None:
         """Wait until the hub has given this rank a task, and return the task of rank 0.
@@ -60,11 +81,15 @@ class TaskSource:
             return None
         while self._received is not None and task_id(self._received) in self._done:
             self._received = self._hub.next_task()
+        if self._received is not None:
+            pod_copy.pull(self._received)
         task: ParticipantTask | None = self._ranks.broadcast(self._received)
         if task is None:
             self._hub.close()
         else:
             self._done.add(task_id(task))
+            if self._ranks.rank == 0:
+                pod_copy.discard_earlier(task)
             if self._received is not None and _supersedes(task, self._received):
                 self._done.add(task_id(self._received))
         return task

@@ -8,6 +8,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from fedoperator.protocol.notices import ErrorResponse
+from fedtrain.contract import UploadRefused
 
 _log = logging.getLogger(__name__)
 
@@ -60,7 +61,9 @@ async def error_middleware(
     """Answer a failed request with an error in JSON, and write unexpected errors into the log."""
     try:
         return await handler(request)
-    except RequestError as error:
+    except (RequestError, UploadRefused) as error:
+        if isinstance(error, UploadRefused):
+            error = RequestError(400, error.reason, str(error))
         if error.status == HTTPStatus.BAD_REQUEST:  # the site reports only the reason
             _log.warning("rejected %r: %r", request.path[:200], str(error)[:300])
         return error.to_response()

@@ -8,15 +8,12 @@ the task.
 
 import functools
 import json
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 from aiohttp import web
 
-from fedoperator.protocol.chunks import is_model_file
-from fedoperator.protocol.offers import input_path
 from fedtrain import contract
 from fedtrain.common import file_status, locks
 from fedtrain.contract import (
@@ -30,7 +27,6 @@ from fedtrain.contract import (
     training_folder,
 )
 
-_STATE_FILE = re.compile(r"server(-[0-9]{5}-of-[0-9]{5})?\.safetensors(\.index\.json)?")
 _PUBLIC_MANIFEST_FIELDS = (
     *("version", "training", "round", "n", "base", "digest", "size", "strategy"),
     *("last_accepted", "files", "base_model"),
@@ -64,7 +60,7 @@ def find_model(task: ParticipantTask, exchange: Path) -> ModelFiles:
     exchange: the folder with the models and updates of all trainings. Raises FileNotFoundError if
     the model was deleted.
     """
-    source = input_path(task)
+    source = task.input
     if source is None:
         return ModelFiles(exchange, {}, b"", 0)
     folder = exchange / training_folder(task.training, task.uid) / source
@@ -108,8 +104,8 @@ def read_global_model(folder: Path, *, is_final: bool) -> ModelFiles:
     sizes = {
         path.name: path.stat().st_size
         for path in sorted(folder.iterdir())
-        if is_model_file(path.name)
-        and (with_state or not _STATE_FILE.fullmatch(path.name))
+        if contract.is_model_file(path.name)
+        and (with_state or not contract.is_state_file(path.name))
         and file_status.is_file(path)
         and not file_status.is_symlink(path)
     }

@@ -16,14 +16,10 @@ from pathlib import Path
 from typing import Any
 
 from fedoperator.protocol.offers import Offer
-from fedoperator.sites.gateway import upload_validation
 from fedoperator.sites.gateway.errors import RequestError, unknown_folder_error
 from fedtrain import contract
 from fedtrain.common import file_status, locks
 from fedtrain.common.atomic import replace_file, sync_folder
-
-MAX_FILES = 40
-"""Maximum number of files in an output."""
 
 MAX_FOLDERS = 4
 """Staging folders per task. An agent asks for another if it missed the name of the last one."""
@@ -59,22 +55,19 @@ class StagedOutput:
         return name
 
     def open_file(self, folder: str, file: str) -> FileIO:
-        """Open a file of the output for writing. Raises RequestError."""
+        """Open a file of the output for writing. Raises RequestError and UploadRefused."""
         path = self._find_folder(folder) / file
-        if len(os.listdir(path.parent)) >= MAX_FILES and not file_status.exists(path):
-            raise RequestError(400, "TooManyFiles", f"an output has at most {MAX_FILES} files")
+        contract.check_file_count(path.parent, file)
         flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
         return FileIO(os.open(path, flags, 0o660), "w")
 
     def publish(self, folder: str, text: str) -> str:
         """Publish the output with the receipt `text`, and return the published receipt. If two
-        agents send the same output, the first receipt wins. Raises RequestError."""
+        agents send the same output, the first receipt wins. Raises as `open_file` does."""
         if (first := self.read_published_receipt()) is not None:
             return first
-        files = upload_validation.expected_files(self.offer, text)
         temporary = self._find_folder(folder)
-        missing = [name for name, size in files.items() if not _is_complete(temporary / name, size)]
-        if missing:
+        if missing := contract.list_incomplete(self.offer.task, text, temporary):
             message = f"incomplete files: {', '.join(missing)[:200]}; send them again"
             raise RequestError(409, "OutputIncomplete", message, missing)
         # Two requests may be publishing the same folder.
@@ -113,7 +106,3 @@ class StagedOutput:
         ):
             raise unknown_folder_error()
         return folder
-
-
-def _is_complete(path: Path, size: int | None) -> bool:
-    return file_status.is_file(path) and size in (None, path.stat().st_size)

@@ -12,7 +12,7 @@ from aiohttp import web
 from fedoperator.protocol.chunks import CRC_HEADER, MAX_CHUNK_BYTES, Chunk, format_crc
 from fedoperator.protocol.offers import Progress
 from fedoperator.rounds.attempts import result_parsing
-from fedoperator.sites.gateway import request_body, upload_validation
+from fedoperator.sites.gateway import request_body
 from fedoperator.sites.gateway.base_models import BaseModels
 from fedoperator.sites.gateway.errors import RequestError, unknown_folder_error, withdrawn_error
 from fedoperator.sites.gateway.model_files import ModelFiles, find_model, may_reappear
@@ -81,7 +81,7 @@ class TransferHandlers:
                 return await self._report_success(task, output, receipt)
         chunk, crc = _parse_chunk(request)
         model = await self._find_model(task)
-        upload_validation.check_file(task.offer.task.role, file, chunk.total, model.tensor_bytes)
+        contract.check_upload(task.offer.task.role, file, chunk.total, model.tensor_bytes)
         async with self._handle_storage_errors(task):
             with await asyncio.to_thread(output.open_file, folder, file) as opened:
                 if format_crc(await request_body.receive_chunk(request, opened, chunk)) != crc:

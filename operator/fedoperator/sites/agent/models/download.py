@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from fedoperator.common.files import sync
-from fedoperator.protocol.chunks import Chunk, is_model_file
+from fedoperator.protocol.chunks import Chunk
 from fedoperator.protocol.offers import InvalidOffer
 from fedoperator.sites.agent.models import programs
 from fedoperator.sites.agent.transport.chunk_sizing import MIN_CHUNK_BYTES
@@ -32,6 +32,7 @@ from fedtrain.contract import (
     SCHEMA_FILE,
     SERVER_FILE,
     TEMPORARY_PREFIX,
+    is_model_file,
     split_digest,
 )
 

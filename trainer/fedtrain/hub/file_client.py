@@ -1,0 +1,129 @@
+"""Transfers folders from and to the hub's `file_server`, and waits out any outage."""
+
+import contextlib
+import errno
+import json
+import math
+import os
+import shutil
+import ssl
+import time
+from collections.abc import Callable, Sequence
+from http import HTTPStatus
+from http.client import HTTPException, HTTPResponse, HTTPSConnection
+from pathlib import Path
+from typing import IO
+from urllib.parse import quote
+
+from fedtrain import contract
+from fedtrain.common import backoff, file_status
+from fedtrain.errors import DataError
+from fedtrain.files import publication
+from fedtrain.hub.resident_client import explain_no_contact
+from fedtrain.log import log
+
+_BLOCK = 2**20
+_DISK_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EIO)
+_SILENCE = 120.0
+"""Seconds after which a transfer counts as broken. A busy disk at the hub may stall it a while."""
+
+
+class FileClient:
+    """A participant's client, with the address and the key in its environment.
+
+    Methods raise DataError if the hub refuses a file, and OSError if the pod's own disk fails.
+    """
+
+    def __init__(self, participant: str) -> None:
+        key = bytes.fromhex(os.environ[contract.FILES_KEY_ENV])
+        # This requires a certificate and trusts none, so only the key can prove who the hub is.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        context.set_psk_client_callback(lambda _hint: (participant, key))
+        self._connection = HTTPSConnection(
+            os.environ[contract.FILES_ENV],
+            timeout=contract.HUB_SILENCE,
+            context=context,
+            blocksize=_BLOCK,
+        )
+
+    def wait_for_contact(self) -> None:
+        """Raises TryAgain unless the hub answers soon. A new pod has no work to lose, and may hold
+        the very quota or node for which the hub waits."""
+        self._retry(lambda: self._list(""), time.monotonic() + contract.FIRST_CONTACT_SECONDS)
+
+    def download(
+        self, folder: str, target: Path, *, with_state: bool = True, sync: bool = False
+    ) -> None:
+        """Copy the files that `target` lacks. `with_state` includes those of the strategy."""
+
+        def download_once() -> None:
+            for name, size in self._list(folder).items():
+                file = target / name
+                is_here = file_status.is_file(file) and file.stat().st_size == size
+                if not is_here and (with_state or not contract.is_state_file(name)):
+                    self._download_file(f"{folder}/{name}", file, sync)
+
+        self._retry(download_once)
+
+    def upload(self, folder: str, files: Sequence[Path]) -> None:
+        """Send an output, whose receipt must come last, unless the hub has published it."""
+
+        def upload_once() -> None:
+            for path in () if self._list(folder) else files:
+                with path.open("rb") as file:
+                    self._request("PUT", f"{folder}/{path.name}", file).read()
+
+        self._retry(upload_once)
+
+    def _list(self, folder: str) -> dict[str, int]:
+        response = self._request("GET", f"{folder}/")
+        body = response.read()
+        return json.loads(body) if response.status == HTTPStatus.OK else {}
+
+    def _download_file(self, path: str, target: Path, sync: bool) -> None:
+        response = self._request("GET", path)
+        publication.make_folder(target.parent)
+        partial = target.with_name(f"{contract.TEMPORARY_PREFIX}{target.name}")
+        with partial.open("wb") as file:
+            shutil.copyfileobj(response, file, _BLOCK)
+            if response.status != HTTPStatus.OK or response.length:
+                raise HTTPException(f"the download of {path} broke off")
+            if sync:
+                file.flush()
+                publication.sync(file)
+        partial.replace(target)
+
+    def _request(self, method: str, path: str, file: IO[bytes] | None = None) -> HTTPResponse:
+        """The response if it is OK or NOT_FOUND. Raises HTTPException if a retry may help."""
+        if self._connection.sock is None:
+            self._connection.connect()
+        self._connection.sock.settimeout(_SILENCE)
+        headers = {"Content-Length": str(os.fstat(file.fileno()).st_size)} if file else {}
+        self._connection.request(method, f"/{quote(path)}", file, headers)
+        response = self._connection.getresponse()
+        if response.status in (HTTPStatus.OK, HTTPStatus.NOT_FOUND):
+            return response
+        why = response.read().decode(errors="replace")
+        if response.status in (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN):
+            raise DataError("FileRefused", f"the hub refuses {path}: {why}")
+        raise HTTPException(why or response.reason)
+
+    def _retry(self, transfer: Callable[[], object], until: float = math.inf) -> None:
+        hub, last = self._connection, ""
+        for delay in backoff.delays(0.05, 5.0):
+            try:
+                with contextlib.closing(hub):
+                    transfer()
+                    return
+            except (OSError, HTTPException) as error:
+                is_disk = type(error) is OSError and error.errno in _DISK_ERRORS
+                if is_disk or getattr(error, "filename", None):
+                    raise
+                if time.monotonic() >= until:
+                    raise explain_no_contact(hub.host, hub.port, str(error)) from error
+                if str(error) != last:
+                    last = str(error)
+                    log(f"cannot transfer files with the hub: {last}; retrying")
+            time.sleep(delay)

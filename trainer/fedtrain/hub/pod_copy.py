@@ -1,0 +1,148 @@
+"""Keeps a pod's own copy of the training's folder, if the hub serves the exchange volume.
+
+The copy has the volume's layout, so the rest of the SDK reads and publishes as it always does.
+With a mounted volume, the functions do nothing. They raise FedtrainError. FEDTRAIN_COPIES has
+`pods/<training>-<uid8>.<id>/` for each pod, and `bases/<digest>/`, which later pods use too. A pod
+holds a shared lock in each folder that it uses, so that others can remove the rest.
+"""
+
+import fcntl
+import json
+import os
+import signal
+import uuid
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from fedtrain import contract
+from fedtrain.common import file_status, locks
+from fedtrain.contract import COPIES_ENV, ROOT_ENV, ParticipantTask, Role
+from fedtrain.errors import ExchangeError, raise_terminated
+from fedtrain.files import base_model, publication
+from fedtrain.log import log
+lazy from fedtrain.hub.file_client import FileClient
+
+_IN_USE, _TRANSFER = ".in-use", ".transfer"
+
+
+@contextmanager
+def hold(task: ParticipantTask) -> Iterator[None]:
+    """Make the copy for a pod's first task, and name it in the environment."""
+    with ExitStack() as held:
+        if COPIES_ENV in os.environ:
+            previous = signal.signal(signal.SIGTERM, raise_terminated)  # to end a wait for the hub
+            held.callback(signal.signal, signal.SIGTERM, previous)
+            _prepare(task, Path(os.environ[COPIES_ENV]), held)
+        yield
+
+
+def pull(task: ParticipantTask) -> None:
+    """Copy a task's input, and its receipt if an earlier pod has sent one. If the hub lacks the
+    input, the task fails as it would on a mounted volume."""
+    if COPIES_ENV not in os.environ:
+        return
+    client = FileClient(task.participant)
+    needs_state = contract.strategy_info(task.strategy).control_variates
+    with _lock(os.environ[ROOT_ENV]) as root:
+        for folder in filter(None, (f"updates/{task.participant}", task.output, task.input)):
+            client.download(folder, root / folder, with_state=needs_state)
+
+
+def push(task: ParticipantTask) -> None:
+    """Send the hub what the task has published, if that is still in the copy."""
+    if COPIES_ENV not in os.environ:
+        return
+    with _lock(os.environ[ROOT_ENV]) as root:
+        receipt = root / task.output / contract.name_receipt(task.role)
+        if file_status.exists(receipt):
+            others = [file for file in receipt.parent.iterdir() if file != receipt]
+            FileClient(task.participant).upload(task.output, [*others, receipt])
+            receipt.unlink()
+            receipt.with_name(contract.UPDATE_FILE).unlink(missing_ok=True)
+
+
+def discard_earlier(task: ParticipantTask) -> None:
+    """Remove the files of a resident pod's earlier tasks, once all ranks have begun this one."""
+    if COPIES_ENV not in os.environ:
+        return
+    with _lock(os.environ[ROOT_ENV]) as root:
+        for folder in (*root.glob("global/*/*/"), *root.glob("updates/*/*/*/")):
+            if folder.relative_to(root).as_posix() not in (task.input, task.output):
+                publication.remove(folder)
+
+
+def _prepare(task: ParticipantTask, home: Path, held: ExitStack) -> None:
+    training = contract.training_folder(task.training, task.uid)
+    root = home / "pods" / f"{training}.{uuid.uuid4().hex}"
+    os.environ[ROOT_ENV] = str(root)
+    with _lock(home):
+        FileClient(task.participant).wait_for_contact()
+        held.callback(_tidy_up, root)  # after the lock has gone, because NFS keeps an open file
+        for other in _use_folder(root, held):
+            # An evicted pod may have left an update that it could not send.
+            if other.stem == training and file_status.exists(other / task.output):
+                publication.make_folder((root / task.output).parent)
+                (other / task.output).rename(root / task.output)
+            _tidy_up(other, keeps_update=other.stem != training or task.role is not Role.TRAIN)
+        pull(task)
+        if os.environ.get(contract.COPY_BASE_ENV):
+            digest = task.base or _read_base_digest(task, root)
+            base = home / "bases" / (digest[-16:] if digest else training)
+            for other in _use_folder(base, held):
+                publication.remove(other)
+            _pull_base(FileClient(task.participant), base, digest)
+            os.environ[contract.BASE_ENV] = str(base)
+        Path.home().joinpath(contract.COPIED_FILE).touch()
+
+
+def _read_base_digest(task: ParticipantTask, root: Path) -> str | None:
+    manifest = task.input and publication.read_receipt(root / task.input, contract.MANIFEST_FILE)
+    return contract.parse_digest(json.loads(manifest or "{}").get("base_model"))
+
+
+def _pull_base(client: FileClient, folder: Path, digest: str | None) -> None:
+    client.download(contract.SERVED_BASE, folder, sync=True)
+    names, scratch = list(base_model.walk_files(folder)), os.environ.get(contract.SCRATCH_ENV)
+    # The script checks the digest too, with the hashes that this leaves on the scratch volume.
+    if names and digest and scratch and base_model.compute_digest(folder, Path(scratch)) != digest:
+        log("the copy of the base model has another digest; copying it again")
+        for name in names:
+            (folder / name).unlink()
+        client.download(contract.SERVED_BASE, folder, sync=True)
+
+
+def _tidy_up(root: Path, *, keeps_update: bool = True) -> None:
+    """Remove a pod's copy. An update that the hub lacks may stay for the task's next pod."""
+    stays = keeps_update and any(root.glob(f"updates/*/*/[0-9]*/{contract.UPDATE_FILE}"))
+    try:
+        publication.remove(root / contract.GLOBAL_FOLDER if stays else root)
+    except OSError as error:
+        log(f"the next pod will remove the rest of {root}: {error}")
+
+
+def _use_folder(folder: Path, held: ExitStack) -> list[Path]:
+    """Make a folder and mark it as used. Return those beside it that no pod uses."""
+    publication.make_folder(folder)
+    held.enter_context(locks.hold_lock(folder / _IN_USE, shared=True))
+    unused = []
+    for other in folder.parent.iterdir():
+        # Its pod may be ending, and so removing it.
+        with suppress(FileNotFoundError), locks.hold_lock(other / _IN_USE, waits=False) as is_free:
+            if is_free:
+                unused.append(other)
+    return unused
+
+
+@contextmanager
+def _lock(place: str | Path) -> Iterator[Path]:
+    """Be the only one to change a folder, and turn a failure of its disk into an ExchangeError."""
+    try:
+        publication.make_folder(folder := Path(place))
+        with open(folder / _TRANSFER, "ab") as file, ExitStack() as held:
+            locks.take_lock(file.fileno(), folder / _TRANSFER)
+            held.callback(fcntl.flock, file, fcntl.LOCK_UN)  # a forked data loader keeps it open
+            yield folder
+    except OSError as error:
+        reason = "ExchangeFull" if contract.is_disk_full(error) else "ExchangeNotWritable"
+        raise ExchangeError(reason, f"cannot copy the training's files: {error}") from error

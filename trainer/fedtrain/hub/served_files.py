@@ -1,0 +1,141 @@
+"""What a participant may read and write when the hub serves the exchange volume.
+
+It reads the base model, global models, a key holder's set, and its own token and receipts, but no
+update and no masked sum. It writes only the output of a task that the operator is waiting for,
+within the limits that the gateway applies to sites, so it cannot fill the volume.
+"""
+
+import json
+import os
+import re
+import threading
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from fedtrain import contract
+from fedtrain.common import file_status
+from fedtrain.contract import ParticipantTask, UploadRefused
+from fedtrain.files import base_model, publication
+
+_PATH = re.compile(r"(base|global/\d+/[-\w]+|updates/[-\w]+(?:/\d+/[-\w]+)?)/(.*)", re.ASCII)
+_SYNC_BYTES = 64 * 2**20
+"""An upload is flushed this often, so that its last flush cannot outlast the client's patience."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServedFiles:
+    """A training's folder `root`, as its participants see it.
+
+    Attributes:
+        open_tasks: the file in which the hub lists the ids of the participants' unfinished tasks.
+        base, base_claim: the base model's folder, and the one that its links may not leave.
+    """
+
+    root: Path
+    uid: str
+    open_tasks: Path
+    base: Path
+    base_claim: Path
+    locks: dict[str, threading.Lock] = field(default_factory=lambda: defaultdict(threading.Lock))
+
+    def find(self, participant: str, path: str) -> tuple[dict[str, Path], str]:
+        """The files that the participant may read in the folder of `path`, and the rest of `path`.
+        Raises PermissionError for a link, and FileNotFoundError."""
+        if (match := _PATH.fullmatch(path)) is None:
+            raise FileNotFoundError(path)
+        if match[1] == contract.SERVED_BASE:
+            folder, bound = self.base, self.base_claim.resolve()
+            names = list(base_model.walk_files(folder))
+        else:
+            folder = bound = self.root.resolve() / match[1]
+            publication.refresh_path(folder)
+            names = [n for n in os.listdir(folder) if _is_readable(participant, match[1], n)]
+        if not names:
+            raise FileNotFoundError(path)
+        files = {name: (folder / name).resolve() for name in names}
+        for name, file in files.items():
+            # The hub also mounts all updates and keys, to which a link could lead.
+            if not (file.is_relative_to(bound) and file_status.is_file(file)):
+                raise PermissionError(f"{name} is a link to nothing, or to another volume")
+        return files, match[2]
+
+    def find_task(self, participant: str, output: str) -> ParticipantTask | None:
+        """The participant's task with this output, unless the operator has withdrawn that, or has
+        yet to tell this hub about it."""
+        for task_id in json.loads(self.open_tasks.read_bytes()):
+            role, number, name, attempt = contract.parse_task_id(task_id)
+            if (name, contract.output_folder(role, name, number, attempt)) == (participant, output):
+                return ParticipantTask(
+                    role=role,
+                    training="",
+                    uid=self.uid,
+                    round=number,
+                    participant=name,
+                    attempt=attempt,
+                    output=output,
+                )
+        return None
+
+    def receive(self, task: ParticipantTask, name: str, size: int, blocks: Iterable[bytes]) -> None:
+        """Store a file of a task's output. The receipt comes last, and publishes the output.
+        Raises UploadRefused and OSError."""
+        receipt = contract.name_receipt(task.role)
+        # With one upload at a time, a participant has no files on the volume but those we check.
+        with self.locks[task.participant]:
+            if publication.read_receipt(self.root / task.output, receipt) is not None:
+                return
+            # Only a task's latest attempt counts, and some failures are retried without limit.
+            for attempt in range(1, task.attempt):
+                for folder in self._locate(task, attempt):
+                    publication.remove(folder)
+            output, staging = self._locate(task, task.attempt)
+            publication.make_folder(staging)
+            if name != receipt:
+                contract.check_upload(task.role, name, size, self._measure_model())
+                contract.check_file_count(staging, name)
+                _write(staging / name, blocks)
+                return
+            if size > contract.RECEIPT_SIZE_LIMIT:
+                raise UploadRefused("FileTooLarge", f"{name} has {size} bytes")
+            text = b"".join(blocks).decode(errors="replace")
+            if missing := contract.list_incomplete(task, text, staging):
+                raise UploadRefused("OutputIncomplete", f"incomplete files: {missing}")
+            (staging / receipt).unlink(missing_ok=True)  # of a hub that was killed
+            new = publication.Publication(output, receipt)
+            new.path = staging
+            new.commit(text)
+
+    def _locate(self, task: ParticipantTask, attempt: int) -> tuple[Path, Path]:
+        """The folder of an attempt's output, and the one in which it arrives."""
+        output = self.root / contract.output_folder(
+            task.role, task.participant, task.round, attempt
+        )
+        return output, output.with_name(f"{contract.TEMPORARY_PREFIX}{output.name}-upload")
+
+    def _measure_model(self) -> int:
+        folders = self.root.glob("global/*/[0-9]*/")
+        sizes = (sum(f.stat().st_size for f in one.glob("model*.safetensors")) for one in folders)
+        return max(sizes, default=0)
+
+
+def _is_readable(participant: str, folder: str, name: str) -> bool:
+    kind, second, *rest = folder.split("/")
+    if kind != contract.GLOBAL_FOLDER:
+        own = (contract.HUB_FILE, contract.RECEIPT_FILE, *contract.COUNTS_FILES)
+        return second == participant and name in own
+    if rest[0].startswith(contract.GATHERED_LABEL):
+        return name in (contract.SCHEMA_FILE, contract.SET_FILE)
+    return contract.is_model_file(name)
+
+
+def _write(path: Path, blocks: Iterable[bytes]) -> None:
+    path.unlink(missing_ok=True)  # a hub that is being replaced may still write to that file
+    with open(path, "xb") as file:
+        for block in blocks:
+            file.write(block)
+            if file.tell() % _SYNC_BYTES < len(block):
+                publication.sync(file)
+        file.flush()
+        publication.sync(file)
