@@ -9,7 +9,7 @@ import json
 import threading
 import time
 from collections.abc import Callable, Mapping
-from dataclasses import replace
+from dataclasses import astuple, replace
 from datetime import UTC, datetime
 from typing import Any
 
@@ -75,6 +75,7 @@ class HubClient(client.HubClient):
         }
         message = {
             "tasks": tasks,
+            "open": [contract.format_task_id(*astuple(key)) for key in plan.uploads],
             "idleTimeout": plan.idle_timeout,
             "round": plan.status.round,
             "over": plan.shutdown,

@@ -157,7 +157,7 @@ def test_the_design_example_is_accepted_and_completed(the_design_example, kubect
     stored = kubectl.read("fedt", "example")
     spec = stored["spec"]
     assert spec["participants"][1]["data"]["mountPath"] == "/data"
-    assert spec["exchange"]["accessModes"] == ["ReadWriteMany"]
+    assert not {"access", "accessModes"} & spec["exchange"].keys(), "the operator chooses them"
     assert spec["security"] == {"runAsUser": None, "runAsGroup": None, "fsGroup": 1000}
     assert spec["parameters"] == document["spec"]["parameters"]
     training = Training.from_object(stored)
@@ -335,7 +335,6 @@ def test_the_definition_is_small_enough_for_client_side_apply(definition):
 
 def test_a_description_names_the_default_because_kubectl_explain_does_not():
     fields = dict(nodes(root_of(crd.training_crd())["properties"]["spec"]))
-    assert fields[".exchange.accessModes"]["description"].endswith('Default: ["ReadWriteMany"].')
     assert fields[".selection.minimum"]["description"].endswith("Default: 1.")
     assert fields[".output.dtype"]["description"].endswith("Default: fp32.")
     for path, node in fields.items():

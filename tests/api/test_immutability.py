@@ -256,6 +256,24 @@ def test_the_api_server_keeps_scaffolds_participants_too(a_training, kubectl) ->
     assert kubectl(*command, document=after)[0] == 0
 
 
+def test_a_served_training_gets_no_second_node_even_if_suspended(a_training) -> None:
+    old = a_training() | {"status": {"round": 1, "exchangeAccess": "Served"}}
+    new = a_training(suspend=True, trainer=BIGGER | {"nodes": 2})
+    assert [one.field for one in validate.check_training(old, new)] == ["spec.exchange.access"]
+    assert validate.check_training(old | {"status": {"round": 1}}, new) == []
+
+
+@pytest.mark.apiserver
+@pytest.mark.parametrize(("access", "code"), [("Served", 1), ("Mounted", 0)])
+def test_the_api_server_refuses_that_node_too(a_training, kubectl, access, code) -> None:
+    name = access.lower()
+    assert kubectl("create", "-f", "-", document=a_training(name=name))[0] == 0
+    status = f'-p={{"status":{{"round":0,"exchangeAccess":"{access}"}}}}'
+    assert kubectl("patch", "fedt", name, "--subresource=status", "--type=merge", status)[0] == 0
+    after = a_training(name=name, suspend=True, trainer=BIGGER | {"nodes": 2})
+    assert kubectl("replace", "--dry-run=server", "-f", "-", document=after)[0] == code
+
+
 COMPRESSIONS = (
     ({"codec": "Int8"}, {"codec": "Int8", "block": 512}),
     ({"codec": "Int8"}, None),

@@ -6,6 +6,7 @@ import pytest
 
 from fedoperator.api import stored_defaults
 from fedoperator.api.status import TrainingStatus
+from fedoperator.api.validation import validate
 from fedoperator.common.errors import UsageError
 from fedoperator.local import validation
 from tests.support.rounds.simulator import START
@@ -57,3 +58,11 @@ def test_a_local_run_resumes_with_its_unchanged_manifest(a_training: Any) -> Non
     assert validation.validate_training(a_training(), old) is old
     with pytest.raises(UsageError, match=r"spec\.weight: cannot be changed"):
         validation.validate_training(a_training(weight={"by": "Samples"}), old)
+
+
+@pytest.mark.stored
+def test_a_stored_exchange_keeps_its_access_modes(a_training: Any, monkeypatch: Any) -> None:
+    monkeypatch.undo()
+    stored = a_training(exchange={"size": "1Gi", "accessModes": ["ReadWriteMany"]})
+    stored["status"] = {"round": 2, "startedWith": "0.11.0"}
+    assert validate.check_training(stored, stored_defaults.inherit(stored, a_training())) == []

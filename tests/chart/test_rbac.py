@@ -43,18 +43,14 @@ def test_the_role_is_where_the_trainings_are(rendered):
 
 
 @pytest.mark.parametrize("everywhere", [False, True])
-def test_no_wildcards_no_secrets_no_escalation(rendered, everywhere):
+def test_no_wildcards_no_stored_secrets_no_escalation(rendered, everywhere):
     documents = rendered({"watch": {"clusterWide": everywhere}})
     for role in documents:
         for group, resource, verb, _ in granted(role) if "rules" in role else ():
             assert "*" not in (group, resource, verb)
-            assert resource not in (
-                "secrets",
-                "roles",
-                "rolebindings",
-                "serviceaccounts",
-                "pods/exec",
-            )
+            assert resource not in ("roles", "rolebindings", "serviceaccounts", "pods/exec")
+            # The operator makes the keys of a served volume, but can read or change no Secret.
+            assert resource != "secrets" or verb == "create"
             assert verb not in ("escalate", "bind", "impersonate")
 
 

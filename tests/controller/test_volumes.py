@@ -8,15 +8,19 @@ import contextlib
 import json
 import subprocess
 import time
+from datetime import UTC, datetime
 
 import pytest
 
 from benchmarks.operated import world
 from devcluster import binaries, played
+from fedoperator.controller import hub_connections
 from fedoperator.kube import api_session, errors
 from fedoperator.resources import claims
-from fedtrain.contract import Message
-from tests.support.controller import job_statuses
+from fedoperator.resources.labels import attempt_key
+from fedoperator.rounds.observed import HubReport, WorkloadState
+from fedtrain.contract import OUTPUT_CHECKED, Message
+from tests.support.controller import harness, job_statuses
 from tests.support.controller.harness import NAME, ControllerHarness, a_training
 from tests.support.docs import ROOT
 
@@ -24,6 +28,7 @@ pytestmark = pytest.mark.apiserver
 
 EXCHANGE = "digits-exchange"
 DISK = {"size": "1Gi", "storageClassName": "disk", "accessModes": ["ReadWriteOnce"]}
+ZONE = "topology.kubernetes.io/zone"
 HOST, GPU = "kubernetes.io/hostname", "nvidia.com/gpu"
 STORAGE = "/apis/storage.k8s.io/v1"
 CLASS = {
@@ -41,13 +46,13 @@ class Cluster(ControllerHarness):
     def node(self, name):
         return f"{self.namespace}-{name}"
 
-    async def add_node(self, name, cpu=8, gpus=0):
+    async def add_node(self, name, cpu=8, gpus=0, zone="one"):
         room = {"cpu": str(cpu), "memory": "32Gi", "pods": "50", GPU: str(gpus)}
-        labels = {HOST: self.node(name), "pool": name} | (
+        named = {HOST: self.node(name), "pool": name, ZONE: zone} | (
             {f"{GPU}.present": "true"} if gpus else {}
         )
         attaches = {"volumes.kubernetes.io/controller-managed-attach-detach": "true"}
-        meta = {"name": self.node(name), "labels": labels, "annotations": attaches}
+        meta = {"name": self.node(name), "labels": named, "annotations": attaches}
         status = {"capacity": room, "allocatable": room}
         node = await self.api.request("POST", "/api/v1/nodes", {"metadata": meta, "status": status})
         node["spec"]["taints"] = [{"key": GPU, "effect": "NoSchedule"}] if gpus else []
@@ -95,9 +100,10 @@ class Cluster(ControllerHarness):
         async def find():
             return claims.get_selected_node(await self.claim(name))
 
-        node, meta = await self.until(find), (await self.claim(name))["metadata"]
+        node, claim = await self.until(find), await self.claim(name)
+        meta = claim["metadata"]
         spec = {key: DISK[key] for key in ("accessModes", "storageClassName")}
-        spec["capacity"] = {"storage": "1Gi"}
+        spec["capacity"] = claim["spec"]["resources"]["requests"]
         spec["claimRef"] = {key: meta[key] for key in ("name", "namespace", "uid")}
         if kind == "local":
             here = {"matchExpressions": [{"key": HOST, "operator": "In", "values": [node]}]}
@@ -107,6 +113,9 @@ class Cluster(ControllerHarness):
             spec["nfs"] = {"server": "localhost", "path": "/unused"}
         else:
             spec["csi"] = {"driver": "disk.example.com", "volumeHandle": meta["uid"]}
+            named = (await self.api.request("GET", f"/api/v1/nodes/{node}"))["metadata"]["labels"]
+            near = {"matchExpressions": [{"key": ZONE, "operator": "In", "values": [named[ZONE]]}]}
+            spec["nodeAffinity"] = {"required": {"nodeSelectorTerms": [near]}}
         volume = {"metadata": {"name": meta["uid"]}, "spec": spec}
         await self.api.request("POST", "/api/v1/persistentvolumes", volume)
         return node
@@ -170,6 +179,17 @@ class Cluster(ControllerHarness):
         return await self.until(find)
 
 
+class PlayedHubs(hub_connections.HubConnections):
+    """Reports for a hub whose pod is ready that it has prepared the volume."""
+
+    async def get_reports(self, key, training, jobs, pods):
+        job, now = hub_connections._find_hub_job(jobs), datetime.now(UTC)
+        if job is None:
+            return (), None
+        done = {"job_uid": job["metadata"]["uid"], "state": WorkloadState.SUCCEEDED}
+        return (HubReport(key=attempt_key(job), since=now, **done),), now
+
+
 def nodes_of(pods):
     return {pod["spec"]["nodeName"].rpartition("-")[2] for pod in pods}
 
@@ -188,6 +208,7 @@ def control_plane(tmp_path_factory):
             *played.CONTROLLERS,
             "persistentvolume-attach-detach-controller",
             "persistentvolumeclaim-protection-controller",
+            "ephemeral-volume-controller",
         )
         patch.setattr(played, "CONTROLLERS", more)
         with played.control_plane([], audit, tmp_path_factory.mktemp("played")) as found:
@@ -399,3 +420,52 @@ async def test_a_retry_moves_to_a_sound_node_and_still_runs_if_there_is_no_other
     # Once the script has failed everywhere, the last failure decides.
     assert await fail(4) == {"broken"}
     assert await cluster.finish("train") == {"sound"}
+
+
+@pytest.mark.release
+async def test_served_members_and_an_output_in_two_zones_get_nodes_and_the_hub_follows_its_disk(
+    cluster, monkeypatch
+):
+    monkeypatch.setattr(harness, "HubConnections", PlayedHubs)
+    cluster.restart()
+    await cluster.add_node("east", cpu=64, zone="east")  # which the scheduler favors
+    for name in ("west", "spare"):
+        await cluster.add_node(name, cpu=2, zone="west")
+    for claim, node in (("north", "east"), ("south", "west"), ("models", "west")):
+        await cluster.add_claim(claim, node)
+        await cluster.provision(claim)
+    training = on_disks(exchange={"size": "30Gi", "storageClassName": "disk", "access": "Served"})
+    training["spec"]["output"] = {"claimName": "models"}
+    for one in training["spec"]["participants"]:
+        one["data"] = {"claimName": one["name"]}
+        one["scratch"] = {"claimName": f"{one['name']}-scratch"}
+        await cluster.add_claim(
+            f"{one['name']}-scratch", "east" if one["name"] == "north" else "west"
+        )
+        await cluster.provision(f"{one['name']}-scratch")
+    await cluster.apply(training)
+
+    assert await cluster.provision() == cluster.node("west")
+    (hub,) = await cluster.scheduled("prepare")
+    ready = {"conditions": [{"type": "Ready", "status": "True"}]}
+    await cluster._write_pod_status(hub, job_statuses.running(hub) | ready)
+
+    async def find_copy():
+        found = await cluster.api.request("GET", cluster.path("persistentvolumeclaims"))
+        names = (claim["metadata"]["name"] for claim in found["items"])
+        return next((name for name in names if name.endswith("-copy")), None)
+
+    assert await cluster.provision(await cluster.until(find_copy)) == cluster.node("east")
+    await cluster.finish("init")
+    (output,) = await cluster.scheduled("output")
+    assert nodes_of([output]) == {"west"}
+    checked = Message(result={"verdict": OUTPUT_CHECKED})
+    await cluster._write_pod_status(output, job_statuses.ended(output, 0, checked))
+    north, south = await cluster.scheduled("train", 2)
+    assert nodes_of([north]) == {"east"}
+    assert nodes_of([south]) <= {"west", "spare"}
+
+    await cluster.api.request("DELETE", f"/api/v1/nodes/{cluster.node('west')}")
+    gone = cluster.path("pods", hub["metadata"]["name"])
+    await cluster.api.request("DELETE", gone, {"gracePeriodSeconds": 0})
+    assert nodes_of(await cluster.scheduled("prepare")) == {"spare"}

@@ -1,5 +1,6 @@
 """Trains through a real Kueue, whose quota has room for one of four participants."""
 
+import contextlib
 import json
 import time
 from collections.abc import Iterator
@@ -11,6 +12,7 @@ import yaml
 
 from devcluster import binaries, kueue, prometheus, stack
 from devcluster.layout import Layout
+from devcluster.report import DevclusterError
 from tests.support.e2e import (
     NAMESPACE,
     a_federation,
@@ -171,3 +173,27 @@ def test_an_eviction_leaves_the_job_as_the_simulation_does_and_costs_no_retry(im
     reaches("evicted", "Succeeded")
     (north,) = record_of("evicted", 1)["status"]["participants"]
     assert (north["state"], north["attempt"], north.get("failures", 0)) == ("Accepted", 1, 0)
+
+
+def test_a_served_training_survives_the_eviction_of_its_hub(image):
+    queued = {"rounds": 2, "quorum": {"minimum": 4}, "retries": 0}
+    start(
+        "served",
+        image,
+        {QUEUE_LABEL: "team"},
+        exchange={"size": "1Gi", "access": "Served"},
+        **queued,
+    )
+    running_pod("served", "fedtrain.dev/role=train", seconds=300)
+    workloads = stack.get("workloads", "-n", NAMESPACE)["items"]
+    (hub,) = (one for one in workloads if one["metadata"]["name"].startswith("job-served-prepare"))
+    first = running_pod("served", "fedtrain.dev/role=prepare")
+    patch = ("patch", "workload", hub["metadata"]["name"], "-n", NAMESPACE, "--type=merge")
+    stack.kubectl(*patch, '-p={"spec":{"active":false}}')
+    wait_until("the eviction", lambda: first not in {p["metadata"]["name"] for p in pods("served")})
+    with contextlib.suppress(DevclusterError):  # the operator may have replaced the whole Job
+        stack.kubectl(*patch, '-p={"spec":{"active":true}}')
+    reaches("served", "Succeeded")
+    for number in (1, 2):
+        tasks = record_of("served", number)["status"]["participants"]
+        assert [(one["state"], one["attempt"]) for one in tasks] == [("Accepted", 1)] * 4

@@ -94,7 +94,7 @@ class Claims:
     async def read_claims(self, names, fresh=False):
         return list(map(self.read_claim, names))
 
-    async def place(self, *_):
+    async def place(self, *_, **__):
         """No volume has failed to attach."""
 
     def core_path(self, kind):

@@ -1,4 +1,4 @@
-"""An image that is too old to keep a privacy budget refuses a task that has one."""
+"""An image that is too old to keep a privacy budget, or to copy its files, refuses its task."""
 
 import json
 import os
@@ -13,11 +13,13 @@ from fedoperator.api.security import Security
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.protocol.offers import Offer
 from fedoperator.resources.pod_env import build_variables
+from fedoperator.resources.task_result import TaskResult
 from fedoperator.rounds.jobs.building import build_workload
 from fedoperator.rounds.workloads import Workload
 from fedoperator.sites.agent.runner.workloads import build_pod_workload, build_process_workload
-from fedtrain.contract import TASK_ENV, Role, decode_task, encode_task
+from fedtrain.contract import MESSAGE_ENV, TASK_ENV, Message, Role, decode_task, encode_task
 from tests.support.releases import RELEASES, unpack_release
+from tests.support.rounds.resident_simulator import ResidentCluster
 from tests.support.rounds.simulator import a_training
 from tests.support.tiers import for_release
 
@@ -66,3 +68,23 @@ def test_an_old_image_never_starts_the_script_of_a_private_task(number, refuses,
     done = subprocess.run(launch, env=environment, capture_output=True, text=True, timeout=60)
     assert started.exists() != refuses, done.stderr
     assert ("'probe'" in done.stderr) == refuses
+
+
+@pytest.mark.promise
+@pytest.mark.processes
+def test_an_image_of_0_11_never_starts_the_script_of_a_served_task(tmp_path):
+    workload = a_workload(Role.TRAIN, {}, exchange={"size": "1Gi", "access": "Served"})
+    environment = os.environ | build_variables(workload, str(tmp_path))
+    environment["PYTHONPATH"] = unpack_release(RELEASES[12], tmp_path / "image")
+    environment[MESSAGE_ENV] = str(message := tmp_path / "message")
+    launch = [sys.executable, "-m", "fedtrain.launch", "--", "touch", str(tmp_path / "started")]
+    done = subprocess.run(launch, env=environment, timeout=60)
+    assert not (tmp_path / "started").exists()
+
+    refusal = Message.decode(message.read_text())
+    failed = TaskResult.from_exit_code(done.returncode, refusal.reason, refusal.message)
+    cluster = ResidentCluster(training=workload.training).in_round(1)
+    (key,) = cluster.active_tasks(Role.TRAIN)
+    cluster.jobs[key] = failed.apply_to(cluster.jobs[key])
+    (task,) = cluster.settle().round(1).status.participants
+    assert "exchange.access: Mounted" in task.message

@@ -176,7 +176,7 @@ def a_federation(name: str, image: str, *, script: str = "plain", **spec: Any) -
         "quorum": {"minimum": 2},
         "trainer": trainer,
         "participants": [{"name": n} for n in NAMES],
-        "exchange": {"size": "1Gi"},
+        "exchange": {"size": "1Gi", "accessModes": ["ReadWriteMany"]},
         "keep": {"last": 100, "updates": 100},
     }
     return {
@@ -201,7 +201,7 @@ def create_claim(name: str, mode: str = "ReadWriteMany", *, namespace: str = NAM
     stack.apply({**about, "metadata": {"name": name, "namespace": namespace}})
 
 
-def prepare_sealing(training: str) -> dict[str, Any]:
+def prepare_sealing(training: str, mode: str = "ReadWriteMany") -> dict[str, Any]:
     """Create identities and scratch claims, and return the spec fields for secure aggregation."""
     keys = {name: SecretKey.generate(name) for name in NAMES}
     roster = Roster.from_keys([key.public for key in keys.values()], NAMES)
@@ -211,7 +211,7 @@ def prepare_sealing(training: str) -> dict[str, Any]:
         texts = {"key": key.line + "\n", "roster.json": roster.to_json()}
         about = {"apiVersion": "v1", "kind": "Secret", "stringData": texts}
         stack.apply({**about, "metadata": {"name": own, "namespace": NAMESPACE}})
-        create_claim(own)
+        create_claim(own, mode)
         participants.append(
             {"name": name, "identity": {"secretName": own}, "scratch": {"claimName": own}}
         )

@@ -4605,8 +4605,7 @@ spec:
                     minLength: 1
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                     type: string
-                    description: Name of an existing PersistentVolumeClaim that all pods can mount
-                      at the same time.
+                    description: Name of an existing PersistentVolumeClaim.
                   size:
                     anyOf:
                     - type: integer
@@ -4623,11 +4622,14 @@ spec:
                     type: string
                     description: Storage class of the claim to create. Defaults to the cluster's default
                       storage class.
+                  access:
+                    enum:
+                    - Served
+                    - Mounted
+                    type: string
+                    description: 'Served: participants copy their files from the hub, so any disk
+                      works across nodes. Mounted: they mount the claim. Default: Mounted.'
                   accessModes:
-                    default:
-                    - ReadWriteMany
-                    description: 'Access modes of the claim to create. ReadWriteOnce works with any
-                      class, but keeps all pods on one node. Default: ["ReadWriteMany"].'
                     items:
                       enum:
                       - ReadWriteOnce
@@ -4638,6 +4640,9 @@ spec:
                     minItems: 1
                     type: array
                     x-kubernetes-list-type: set
+                    description: 'Access modes of the claim to create. Default: ReadWriteOnce if it
+                      is served, and otherwise ReadWriteMany. Mounting a ReadWriteOnce claim keeps
+                      all pods on one node.'
                   include:
                     items:
                       maxLength: 253
@@ -7079,6 +7084,12 @@ spec:
                 != ''Exact'''
               message: secure aggregation already sums exactly; use Float32
               fieldPath: .aggregation.precision
+            - rule: self.exchange.?access.orValue('') != 'Served' || (self.trainer.?nodes.orValue(1)
+                == 1 && self.?evaluation.?evaluator.?trainer.?nodes.orValue(1) == 1 && self.participants.all(p,
+                !has(p.site) && p.?trainer.?nodes.orValue(1) == 1))
+              message: 'Served works neither with sites nor with several trainer.nodes; use one node
+                for each participant, or a new training with access: Mounted'
+              fieldPath: .exchange.access
             - rule: '!(has(self.privacy) && has(self.privacy.noise) && self.privacy.noise == ''Shared'')
                 || (self.strategy.name in [''FedAdam'', ''FedYogi''])'
               messageExpression: '"%s does not work with shared noise, where the aggregator takes
@@ -7863,6 +7874,13 @@ spec:
                   the Jobs.
                 enum:
                 - PerRound
+              exchangeAccess:
+                enum:
+                - Served
+                - Mounted
+                type: string
+                description: spec.exchange.access, or its default at the start. If it is not set,
+                  that was Mounted.
               takesTurns:
                 type: boolean
                 description: True once a resident participant has waited ten minutes for others to
@@ -8917,6 +8935,12 @@ spec:
           message: cannot be changed once a pod has made the training's folders; undo the change,
             or create a new training
           fieldPath: .spec.security
+        - rule: oldSelf.?status.?exchangeAccess.orValue('') != 'Served' || (self.spec.trainer.?nodes.orValue(1)
+            == 1 && self.spec.?evaluation.?evaluator.?trainer.?nodes.orValue(1) == 1 && self.spec.participants.all(p,
+            !has(p.site) && p.?trainer.?nodes.orValue(1) == 1))
+          message: 'Served works neither with sites nor with several trainer.nodes; use one node for
+            each participant, or a new training with access: Mounted'
+          fieldPath: .spec.exchange.access
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.round) || (self.spec.rounds == 0) ==
             (oldSelf.spec.rounds == 0)'
           message: cannot be changed from or to 0 once the training has started, because participants

@@ -9,6 +9,11 @@ from fedoperator.api.field_types import MetricName, ObjectName, Quantity
 
 Pattern = Annotated[str, Field(min_length=1, max_length=253, title="pattern of names")]
 Patterns = Annotated[list[Pattern], Field(min_length=1, max_length=64)]
+Access = Literal["Served", "Mounted"]
+AccessModes = Annotated[
+    list[Literal["ReadWriteOnce", "ReadWriteMany", "ReadWriteOncePod"]],
+    Field(min_length=1, max_length=3, json_schema_extra={"x-kubernetes-list-type": "set"}),
+]
 
 
 class Exchange(Model):
@@ -24,7 +29,7 @@ class Exchange(Model):
     )
 
     claim_name: ObjectName | None = None
-    """Name of an existing PersistentVolumeClaim that all pods can mount at the same time."""
+    """Name of an existing PersistentVolumeClaim."""
 
     size: Quantity | None = None
     """Size of the claim to create. The claim outlives the training, because it holds the model."""
@@ -32,12 +37,13 @@ class Exchange(Model):
     storage_class_name: ObjectName | None = None
     """Storage class of the claim to create. Defaults to the cluster's default storage class."""
 
-    access_modes: Annotated[
-        list[Literal["ReadWriteOnce", "ReadWriteMany", "ReadWriteOncePod"]],
-        Field(min_length=1, max_length=3, json_schema_extra={"x-kubernetes-list-type": "set"}),
-    ] = ["ReadWriteMany"]
-    """Access modes of the claim to create. ReadWriteOnce works with any class, but keeps all pods
-    on one node."""
+    access: Access | None = None
+    """Served: participants copy their files from the hub, so any disk works across nodes. Mounted:
+    they mount the claim. Default: Mounted."""
+
+    access_modes: AccessModes | None = None
+    """Access modes of the claim to create. Default: ReadWriteOnce if it is served, and otherwise
+    ReadWriteMany. Mounting a ReadWriteOnce claim keeps all pods on one node."""
 
     include: Patterns | None = None
     """Patterns (*, ?, [abc]) for the names of the tensors to exchange. Other tensors stay with each
@@ -49,6 +55,11 @@ class Exchange(Model):
     @property
     def has_local_layers(self) -> bool:
         return self.include is not None or self.exclude is not None
+
+    @property
+    def is_served(self) -> bool:
+        """Whether the hub serves the volume. `Training.with_pins` fills in the default."""
+        return self.access == "Served"
 
     def claim_for(self, training: str) -> str:
         """Name of the exchange volume's claim, whether the user or the operator created it."""

@@ -1,4 +1,4 @@
-"""Keeps a connection to the hub of each training with resident pods."""
+"""Keeps a connection to the hub of each training that has one."""
 
 import asyncio
 import time
@@ -37,7 +37,7 @@ class HubConnections:
 
         Raises HubUnreachable, because without reports finished participants would look late.
         """
-        if training.spec.pods != "Resident":
+        if not training.spec.has_hub:
             self.forget(key)  # it had a hub until a queue turned resident pods off
             return (), None
         job = _find_hub_job(jobs)

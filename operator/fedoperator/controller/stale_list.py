@@ -29,7 +29,7 @@ def jobs_to_read(
     training: Training, rounds: Sequence[FederatedRound], observed: Observed, plan: Plan
 ) -> set[str]:
     """The names of the Jobs whose resident pods the plan may replace by mistake."""
-    if training.spec.pods != "Resident":
+    if not training.spec.has_hub:
         return set()
     # A hub that is not ready in the list has no reports, so the plan may delete its Job.
     names = {job.name for job in plan.delete if _is_live_hub(job)}

@@ -26,7 +26,7 @@ class SiteCosts:
     """The bytes of the participant that needs the most. What is not known is None.
 
     Attributes:
-        scratch: the peak on the scratch volume, without the token cache.
+        scratch: the peak on the scratch volume, with copies from the hub, without the token cache.
         checkpoint, optimizer: the size of one checkpoint, and of one optimizer state that is kept.
         models: the peak of the global models, patches and updates that a site holds.
         base: the base model's files, if they are in 16 bits.
@@ -76,6 +76,10 @@ def estimate_site(
             copied = shape.count_parameters(with_head=True)  # Loading widens the whole model.
         rank_memory = _PROCESS_BYTES + 4 * copied
         host_memory = ranks * rank_memory
+    if spec.exchange.is_served:
+        # An evaluation may overlap the next round, and have its own copy of the global model.
+        update = max(file_sizes.update_bytes(model, spec, one) for one in spec.participants)
+        scratch += 2 * whole + update + ((base or 0) if spec.model.base else 0)
     return SiteCosts(
         scratch=scratch if has_scratch else 0,
         checkpoint=checkpoint if has_scratch else 0,

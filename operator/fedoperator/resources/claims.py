@@ -4,6 +4,7 @@ what a training asks for."""
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from decimal import Decimal
 
 from fedoperator.api.field_types import parse_quantity
 from fedoperator.api.training import TrainingSpec
@@ -43,14 +44,25 @@ def list_uses(spec: TrainingSpec) -> Iterator[ClaimUse]:
 
 
 def list_mounted(pod: View) -> list[str]:
-    """The names of the claims in a pod's spec. In a training's pods, the exchange is the first."""
+    """The names of the claims in a pod's spec."""
     sources = (volume.get("persistentVolumeClaim") for volume in pod.get("volumes") or ())
     return [source["claimName"] for source in sources if source]
+
+
+def find_exchange(pod: View) -> str | None:
+    """The claim of the exchange volume, if a training's pod mounts that."""
+    volumes = [volume for volume in pod["volumes"] if volume["name"] == "exchange"]
+    return next(iter(list_mounted({"volumes": volumes})), None)
 
 
 def is_single_node(claim: View) -> bool:
     """Whether the access modes promise only one node. The volume may still allow more, like NFS."""
     return not {"ReadWriteMany", "ReadOnlyMany"} & set(claim["spec"]["accessModes"])
+
+
+def get_size(claim: View) -> Decimal:
+    """The bytes that a claim asks for."""
+    return parse_quantity(claim["spec"]["resources"]["requests"]["storage"])
 
 
 def is_bound(claim: View) -> bool:
@@ -80,6 +92,7 @@ def explain_unbound(claim: View, warning: str | None) -> Problem:
     prefix = "exchange." if is_exchange or is_upload else ""
     modes, again = "accessModes to [ReadWriteOnce]", "create the claim again"
     if is_exchange:
+        modes = f"access to Served and exchange.{modes}"
         again = "apply the training again"
     elif meta["name"] == SITES_CLAIM and get_label(claim, _MANAGER_LABEL) == "Helm":
         prefix, modes = "the chart's gateway.exchange.", "accessMode to ReadWriteOnce"
@@ -144,8 +157,8 @@ def describe_sharing(single: Sequence[View]) -> str:
     steps = []
     if any(map(_is_from_spec, single)):
         steps.append(
-            "create a new training with exchange.accessModes: [ReadWriteMany] and an "
-            "exchange.storageClassName that offers it"
+            "create a new training with exchange.access: Served, or with exchange.accessModes: "
+            "[ReadWriteMany] and an exchange.storageClassName that offers it"
         )
     if others := [claim["metadata"]["name"] for claim in single if not _is_from_spec(claim)]:
         steps.append(f"move the files of {', '.join(others)} to ReadWriteMany storage")

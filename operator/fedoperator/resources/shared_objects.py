@@ -1,4 +1,4 @@
-"""Builds what the Jobs of a training share: its Services, NetworkPolicies and exchange claim."""
+"""Builds what a training's Jobs share: Services, NetworkPolicies, keys and the exchange claim."""
 
 from collections.abc import Sequence
 
@@ -6,7 +6,7 @@ from fedoperator.api import API_VERSION
 from fedoperator.api import training as training_api
 from fedoperator.api.pod_defaults import BUILT_IN, PodDefaults
 from fedoperator.api.training import Training
-from fedoperator.resources import network_policies, pod_settings, volumes
+from fedoperator.resources import copies, network_policies, pod_settings, volumes
 from fedoperator.resources.labels import (
     RESIDENT_LABEL,
     ROLE_LABEL,
@@ -34,6 +34,8 @@ def build_shared_objects(
     owned = network_policies.build_policies(workload, operator_namespace, name_servers, defaults)
     if workload.trainer is not None:
         owned.append(_headless_service(workload))
+    if workload.serves_files:
+        owned += [copies.build_key(training, party.name) for party in training.spec.parties]
     if workload.resident and prepares:
         owned.append(_hub_service(training))
     for document in owned:
@@ -61,8 +63,9 @@ def _core_object(training: Training, kind: str, name: str, spec: Object) -> Obje
 def build_exchange_claim(training: Training) -> Object:
     """The PVC of the exchange volume. It has no owner, so it outlives the training."""
     exchange = training.spec.exchange
+    usual = ["ReadWriteOnce" if exchange.is_served else "ReadWriteMany"]
     spec: Object = {
-        "accessModes": list(exchange.access_modes),
+        "accessModes": list(exchange.access_modes or usual),
         "resources": {"requests": {"storage": exchange.size}},
     }
     if exchange.storage_class_name is not None:
@@ -90,5 +93,8 @@ def _hub_service(training: Training) -> Object:
     """The Service that gives the hub the same address after another pod has become the hub."""
     hub_labels = {ROLE_LABEL: str(Role.PREPARE), RESIDENT_LABEL: "true"}
     selector = {TRAINING_LABEL: training.name, **hub_labels}
-    spec = {"selector": selector, "ports": [{"name": "hub", "port": contract.HUB_PORT}]}
+    ports = [{"name": "hub", "port": contract.HUB_PORT}]
+    if training.spec.exchange.is_served:
+        ports.append({"name": "files", "port": contract.FILES_PORT})
+    spec = {"selector": selector, "ports": ports}
     return _core_object(training, "Service", hub_name(training), spec)

@@ -56,7 +56,7 @@ class Context:
     @property
     def has_hub(self) -> bool:
         """Whether the hub's Job exists, or the training needs no hub."""
-        return self.spec.pods != "Resident" or HUB in self.resident_jobs
+        return not self.spec.has_hub or HUB in self.resident_jobs
 
     @property
     def awaits_hub(self) -> bool:

@@ -9,7 +9,7 @@ from datetime import datetime
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
-from fedoperator.rounds.observed import WorkloadStatus
+from fedoperator.rounds.observed import AttemptKey, WorkloadStatus
 from fedoperator.rounds.workloads import Workload
 
 
@@ -31,6 +31,7 @@ class Plan:
     Attributes:
         rounds: the FederatedRounds that are new (without a resource_version) or changed.
         dispatch: all tasks that the hub sends to resident pods, except the first of each Job.
+        uploads: the participants' tasks whose output the hub accepts, if it serves the volume.
         idle_timeout: seconds without a task after which the hub stops a resident pod.
         shutdown: whether the hub stops all resident pods.
         prune_before: the oldest round to keep, as spec.history requires.
@@ -42,6 +43,7 @@ class Plan:
     create: tuple[Workload, ...] = ()
     delete: tuple[WorkloadStatus, ...] = ()
     dispatch: tuple[Workload, ...] = ()
+    uploads: tuple[AttemptKey, ...] = ()
     idle_timeout: float | None = None
     shutdown: bool = False
     prune_before: int | None = None

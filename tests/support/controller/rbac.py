@@ -15,6 +15,7 @@ OPTIONAL = [
     VOLCANO,
     ("kueue.x-k8s.io", "workloads", "list"),  # to say why a Job waits in its queue
     ("fedtrain.dev", "federatedsites", "list"),  # for a private training with sites
+    ("", "secrets", "create"),  # for the keys of a served exchange volume
     IDENTITY,  # to recognize a restored training; without it, no new training starts
 ]
 """The operator is ready without these, because only some trainings need them."""

@@ -11,6 +11,7 @@ from fedoperator.api.personalization import Personalization
 from fedoperator.api.status import TrainingStatus
 from fedoperator.api.strategy import StrategySpec, cel_lacks_trait
 from fedoperator.api.training import TrainingSpec
+from fedoperator.api.validation import served
 from fedoperator.api.validation.evaluation import cel_has_baseline
 from fedoperator.api.validation.result import cel_delivers_best
 
@@ -37,6 +38,8 @@ _FIXED_NETWORK = tuple(name for name in Network.model_fields if name != "fetch_e
 
 _SECURITY, _FETCH_EGRESS = "spec.security", "spec.network.fetchEgress"
 """Facts about the cluster, which can be corrected until they have been used."""
+
+_ACCESS = "spec.exchange.access"
 
 _OPTIONAL = frozenset({"compression", "adapters", "personalization", "privacy", "recipe"})
 
@@ -149,6 +152,8 @@ def transition_rules() -> Iterator[tuple[str, str, str]]:
     unused = f"(oldSelf.status.round == 0 && (!has({prepared}) || {prepared} == 0))"
     same = f"self.{_SECURITY} == oldSelf.{_SECURITY}"
     yield _SECURITY, f"{before} || {unused} || {same}", _SECURITY_USED
+    is_mounted = "oldSelf.?status.?exchangeAccess.orValue('') != 'Served'"
+    yield _ACCESS, f"{is_mounted} || {served.cel_can_serve('self.spec')}", served.NEEDS_MOUNT
     same = "(self.spec.rounds == 0) == (oldSelf.spec.rounds == 0)"
     yield "spec.rounds", f"{before} || {same}", _ROUNDS_ACROSS_ZERO
     private = "(has(self.spec.privacy) && has(self.spec.privacy.budget))"
@@ -218,6 +223,8 @@ def find_late_corrections(
         yield _SECURITY, _SECURITY_USED
     if status.base is not None and old.network.fetch_egress != new.network.fetch_egress:
         yield _FETCH_EGRESS, _FETCH_EGRESS_USED
+    if status.exchange_access == "Served" and not served.can_serve(new):
+        yield _ACCESS, served.NEEDS_MOUNT
     has_ranked = status.result is not None and old.delivers_best and new.delivers_best
     if has_ranked and not _has_same_ranking(old, new):
         yield "spec.result", _RANKING_CHANGED

@@ -390,7 +390,7 @@ def _check_immutable(old: dict[str, Any] | None, new: TrainingSpec) -> Iterator[
         # If only an older version of fedtrain accepts the stored spec, every field may change.
         return
     # The rest of the status may come from a later version.
-    needed = ("round", "preparedGeneration", "base", "result")
+    needed = ("round", "preparedGeneration", "base", "result", "exchangeAccess")
     known = {name: status[name] for name in needed if name in status}
     late = immutability.find_late_corrections(before, new, TrainingStatus.model_validate(known))
     for field, message in (*immutability.find_forbidden_changes(before, new), *late):

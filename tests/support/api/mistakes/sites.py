@@ -33,6 +33,10 @@ _ONLY_THE_OWNER = (
     "serviceAccountName, resourceClaims and ipcLock; "
     "move them to the participants that have no site",
 )
+_NEEDS_MOUNT = (
+    "spec.exchange.access: Served works neither with sites nor with several trainer.nodes; use one "
+    "node for each participant, or a new training with access: Mounted",
+)
 _CLAIMS = [{"name": "nic", "resourceClaimTemplateName": "rdma"}]
 
 OF_SITES = (
@@ -59,6 +63,17 @@ OF_SITES = (
             "spec.quorum.deadline: is missing; a site can be offline for a long time, so set one "
             "such as 3h",
         ),
+    ),
+    Mistake(
+        "a site and a served exchange",
+        with_a_site() | {"exchange": {"claimName": "fedtrain-sites", "access": "Served"}},
+        _NEEDS_MOUNT,
+    ),
+    Mistake(
+        "several nodes and a served exchange",
+        participants({"trainer": {"nodes": 2}}, {})
+        | {"exchange": {"size": "1Gi", "access": "Served"}},
+        _NEEDS_MOUNT,
     ),
     Mistake(
         "a site and an exchange that the gateway cannot reach",

@@ -32,9 +32,12 @@ class Storage:
         needed = 2.2 * (folder.size + _BYTES_PER_INODE * len(folder.entries))
         return self._build(name, f"{math.ceil(needed / 2**30)}Gi", UNFINISHED)
 
-    def build_scratch(self, name: str, reader: Document) -> Document:
-        """A claim as large as the exchange volume, since both hold a few copies of the model."""
+    def build_scratch(self, name: str, reader: Document, base: Document | None = None) -> Document:
+        """A claim as large as the exchange volume, since both hold a few copies of the model, and
+        any fetched base model. It also has room for the claim `base`, if the hub serves one."""
         size = self.exchange["spec"]["resources"]["requests"]["storage"]
+        if base is not None:
+            size = f"{math.ceil((parse_quantity(size) + claims.get_size(base)) / 2**30)}Gi"
         return self._build(name, size, {saved_settings.ANNOTATION: json.dumps(reader)})
 
     def check_existing(self, claim: Document, *, has_new_claims: bool) -> Iterator[str]:

@@ -20,7 +20,7 @@ from fedoperator.client.volumes.temporary_pod import Mount
 from fedoperator.client.volumes.training_pods import TrainingPods
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import join_first, pluralize
-from fedoperator.resources import claims
+from fedoperator.resources import claims, copies
 from fedtrain.common.sizes import format_bytes
 
 START_TIMEOUT = 600.0
@@ -75,7 +75,7 @@ class Uploads:
         reader = self._pods.resolve_reader().spec
         for name in (name for name in self._names if name not in self._found):
             if name in self._scratch:
-                self._new[name] = storage.build_scratch(name, reader)
+                self._new[name] = storage.build_scratch(name, reader, self._find_served_base())
             else:
                 self._new[name] = storage.build_input(name, self._folders[name])
             self._try_claim(name)
@@ -118,6 +118,12 @@ class Uploads:
         except UsageError, KeyboardInterrupt:
             self._delete_unbound(created)
             raise
+
+    def _find_served_base(self) -> Document | None:
+        """The claim whose base model the participants copy to their scratch claims."""
+        known = self._found | self._new
+        base = copies.find_served_base(self._training.spec, known)
+        return None if base is None else known.get(base.claim_name)
 
     def _scan(self, name: str, size: str | None) -> upload.Folder:
         with progress.show_bytes(f"reading {name}") as report:

@@ -69,7 +69,7 @@ def list_unchecked(training: Training, layout: Layout) -> Iterator[str]:
     if provisioner and not is_known and _needs_shared_volume(wanted, layout):
         yield (
             f"not checked: whether {provisioner} offers ReadWriteMany; if it makes disks, set "
-            "exchange.accessModes to [ReadWriteOnce]"
+            "exchange.access to Served, and omit accessModes"
         )
 
 
@@ -89,8 +89,9 @@ def _check_exchange(wanted: View, layout: Layout) -> Iterator[str]:
     makes_disks = _DISKS.search(provisioner) and not _FILE_SERVICES.search(provisioner)
     if makes_disks and _needs_shared_volume(wanted, layout):
         yield (
-            f"exchange.accessModes: {provisioner} makes disks, which are not ReadWriteMany; use "
-            "[ReadWriteOnce], or set exchange.storageClassName to a file service"
+            f"exchange.accessModes: {provisioner} makes disks, which are not ReadWriteMany; omit "
+            "it and set exchange.access to Served, use [ReadWriteOnce] on one node, or set "
+            "exchange.storageClassName to a file service"
         )
 
 

@@ -1,0 +1,37 @@
+"""Which trainings the hub can serve: none with sites, or with several nodes for a participant,
+whose ranks write one file together."""
+
+from fedoperator.api.base import Rule
+from fedoperator.api.exchange import Access
+from fedoperator.api.training import TrainingSpec
+
+NEEDS_MOUNT = (
+    "Served works neither with sites nor with several trainer.nodes; use one node for each "
+    "participant, or a new training with access: Mounted"
+)
+
+
+def can_serve(spec: TrainingSpec) -> bool:
+    has_site = any(participant.site is not None for participant in spec.participants)
+    return not has_site and all((one.nodes or 1) == 1 for one in spec.trainers_by_path.values())
+
+
+def choose_access(spec: TrainingSpec) -> Access:
+    """spec.exchange.access of a new training."""
+    return spec.exchange.access or "Mounted"
+
+
+def cel_can_serve(spec: str) -> str:
+    """`can_serve` as a CEL expression."""
+    trainers = (f"{spec}.trainer", f"{spec}.?evaluation.?evaluator.?trainer")
+    single = " && ".join(f"{trainer}.?nodes.orValue(1) == 1" for trainer in trainers)
+    members = f"{spec}.participants.all(p, !has(p.site) && p.?trainer.?nodes.orValue(1) == 1)"
+    return f"({single} && {members})"
+
+
+RULE = Rule(
+    field="exchange.access",
+    cel=f"self.exchange.?access.orValue('') != 'Served' || {cel_can_serve('self')}",
+    check=lambda spec: not spec.exchange.is_served or can_serve(spec),
+    message=NEEDS_MOUNT,
+)

@@ -1,0 +1,81 @@
+"""A training whose hub serves the exchange volume has a hub whatever its pods are."""
+
+import pytest
+
+from fedoperator.api.pod_defaults import BUILT_IN
+from fedoperator.api.status import TrainingStatus
+from fedoperator.rounds.jobs import admission
+from fedoperator.rounds.observed import Failure
+from fedtrain.contract import Role
+from tests.support.rounds.resident_simulator import ResidentCluster
+from tests.support.rounds.simulator import START, a_training
+
+SERVED = {"size": "1Gi", "access": "Served"}
+
+
+def start(**spec) -> ResidentCluster:
+    training = a_training(2, exchange=SERVED, quorum={"deadline": "10m"}, **spec)
+    return ResidentCluster(training=admission.pin_defaults(training, BUILT_IN)).in_round(1)
+
+
+def test_pods_of_one_round_get_a_hub_which_also_aggregates():
+    cluster = start().in_round(3)
+    assert {key.role for key, one in cluster.workloads.items() if one.resident} == {Role.PREPARE}
+    assert Role.AGGREGATE not in {key.role for key in cluster.jobs}
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("pods", ["PerRound", "Resident"])
+def test_the_hub_accepts_only_the_outputs_that_the_round_waits_for(pods):
+    cluster = start(pods=pods)
+    north, south = cluster.active_tasks(Role.TRAIN)
+    assert set(cluster.reconcile().uploads) == {north, south}
+    cluster.succeed(north)
+    assert cluster.settle().reconcile().uploads == (south,)
+
+
+def test_a_new_member_gets_a_hub_with_its_key():
+    cluster = start()
+    before = cluster.hub
+    cluster.edit_spec(participants=[{"name": name} for name in ("north", "south", "east")])
+    assert cluster.in_round(2).hub != before
+    assert [task.attempt for task in cluster.round(1).status.participants] == [1, 1]
+
+
+def test_a_full_volume_blocks_the_training_while_the_members_keep_their_updates():
+    cluster = start()
+    tasks = cluster.active_tasks(Role.TRAIN)
+    for key in tasks:
+        cluster.mark_ready(key)
+    cluster.settle().jobs.pop(cluster.hub)
+    for _ in range(12):
+        for hub in cluster.settle().active_tasks(Role.PREPARE):
+            cluster.fail(hub, Failure.FREE, "ExchangeFull")
+        cluster.settle().advance_time(minutes=5)
+    status = cluster.settle().training.status
+    assert (status.phase, status.reason) == ("Blocked", "ExchangeFull")
+    cluster.in_round(2)
+    accepted = [(task.state, task.attempt) for task in cluster.round(1).status.participants]
+    assert accepted == [("Accepted", 1)] * 2
+
+
+def test_no_new_pod_takes_the_room_of_a_hub_that_waits():
+    cluster = start()
+    north, _ = cluster.active_tasks(Role.TRAIN)
+    cluster.jobs.pop(cluster.hub)
+    cluster.fail(north, Failure.FREE, "Disrupted")
+    for _ in range(3):
+        cluster.settle().advance_time(minutes=1)
+    assert [key.participant for key in cluster.settle().active_tasks(Role.TRAIN)] == ["south"]
+
+
+def test_a_full_copy_is_not_blamed_on_the_exchange_volume():
+    cluster = start()
+    cluster.fail(cluster.active_tasks(Role.TRAIN)[0], Failure.FREE, "ExchangeFull")
+    north = cluster.settle().round(1).status.participants[0]
+    assert (north.reason, north.failures) == ("CopyFailed", 0)
+
+
+def test_a_training_that_has_started_without_the_pin_stays_mounted():
+    stored = a_training(exchange={"size": "1Gi"}).replace(status=TrainingStatus(started_at=START))
+    assert not admission.pin_defaults(stored, BUILT_IN).spec.has_hub
