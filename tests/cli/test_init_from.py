@@ -1,36 +1,26 @@
 """`fedtrain init --from` writes the project that continues an earlier one."""
 
-import csv
 import json
 import shutil
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import yaml
 
-from fedoperator.api.status import GlobalModel, TrainingStatus
 from fedoperator.cli import main
 from fedoperator.common.errors import UsageError
 from fedoperator.local import (
-    earlier_run,
     learned_tests,
-    ledgers,
-    overrides,
-    project_folders,
-    validation,
 )
-from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.privacy import ledger
 from tests.support.init_command import _in_empty_folder, init
-from tests.support.privacy.ledger_entries import LINE
+from tests.support.init_projects import finish, prepare_run, read_manifest, read_places, write_table
 
 __all__ = ["_in_empty_folder", "init"]  # fixtures
 
 COLUMNS = ("--text=Message", "--label=Queue")
 BY_BRANCH = (*COLUMNS, "--split-by=branch")
-MODEL = GlobalModel(round=1, path="a/global/1/1/model.safetensors", digest=f"blake3:{'a' * 64}")
 
 
 def tickets(numbers, **changes):
@@ -39,25 +29,6 @@ def tickets(numbers, **changes):
         | changes
         for n in numbers
     ]
-
-
-def write_table(rows, name="tickets.csv"):
-    with open(name, "w", newline="") as file:
-        writer = csv.DictWriter(file, list(rows[0]))
-        writer.writeheader()
-        writer.writerows(rows)
-    return name
-
-
-def read_places(project, side, column="Message"):
-    """The participant of each text on this side."""
-    paths = Path(project).glob(f"data/*/{side}.jsonl")
-    lines = ((path, line) for path in paths for line in path.read_bytes().splitlines())
-    return {json.loads(line)[column]: path.parent.name for path, line in lines}
-
-
-def read_manifest(project):
-    return yaml.safe_load(Path(project, "federation.yaml").read_bytes())
 
 
 def edit_spec(project, **changes):
@@ -74,31 +45,6 @@ def split_by_position(project):
         lines = (train.read_text() + test.read_text()).splitlines(keepends=True)
         test.write_text("".join(lines[:8]))
         train.write_text("".join(lines[8:]))
-
-
-def prepare_run(project, out="out", settings=()):
-    """The training and the machine with which `fedtrain run` would begin."""
-    folder = RunDir(Path(project, out).resolve())
-    document = overrides.apply(read_manifest(project), overrides.parse(settings))
-    training = earlier_run.pin(validation.validate_training(document, None), folder)
-    claims = project_folders.find_claims(training.spec, Path(project))
-    return training, Machine(folder=folder, scripts=Path(project).resolve(), claims=claims)
-
-
-def finish(project, out="out", phase="Succeeded", settings=()):
-    """Leave what a run leaves, without a process. Each participant's ledger gets one entry."""
-    training, machine = prepare_run(project, out, settings)
-    folder, earlier = machine.folder, training.status.earlier
-    with folder.lock():
-        ledgers.carry_over(training, training.spec, machine)
-        folder.write_training(training)
-        folder.write_status(TrainingStatus(phase=phase, global_model=MODEL, earlier=earlier))
-    (folder.exchange / MODEL.path).parent.mkdir(parents=True)
-    (folder.exchange / MODEL.path).touch()
-    for name in training.spec.by_name if training.spec.budget else ():
-        folder.scratch(name).mkdir(parents=True, exist_ok=True)
-        ledger.record(folder.scratch(name), replace(LINE, uid=training.uid))
-    return folder
 
 
 def test_settings_columns_and_labels_carry_over_to_a_new_member(init):

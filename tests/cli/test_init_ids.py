@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.test_init_from import finish, read_places, write_table
 from tests.support.init_command import _in_empty_folder, init
+from tests.support.init_projects import finish, read_places, write_table
 
 __all__ = ["_in_empty_folder", "init"]  # fixtures
 

@@ -1,6 +1,5 @@
 """The top of the report answers a manager's questions, and never more than it knows."""
 
-import html
 import re
 from collections.abc import Sequence
 from typing import Any
@@ -18,7 +17,7 @@ from fedoperator.rounds.observed import UPLOADING
 from fedoperator.rounds.status import outlook
 from fedoperator.runtime.local_figures import LocalFigures
 from fedoperator.verdicts import next_steps
-from tests.support.reports import Page, a_round, a_training, accepted, failed
+from tests.support.reports import Page, a_round, a_training, accepted, failed, read_card
 
 NAMES = ("north", "south", "west")
 AT_SITES = {
@@ -30,11 +29,6 @@ AT_SITES = {
 ALONE = {"evaluation": {"baselines": ["Alone"]}}
 BUDGET = {"budget": {"epsilon": 3, "delta": 1e-5}}
 LIVE = forms.Live(root="/token/")
-
-
-def read_card(key: str, training: Training, records: Sequence[FederatedRound] = ()) -> str:
-    inside = page.render(training, records).partition(f'id="{key}">')[2].partition("</article>")[0]
-    return " ".join(html.unescape(re.sub("<[^>]+>", " ", inside)).split())
 
 
 def a_site(name: str, state: str = "Connected", consent: Any = "Given") -> SiteView:

@@ -13,8 +13,7 @@ from fedoperator.report.pages import page
 from fedoperator.rounds.observed import Failure
 from fedoperator.verdicts import attendance
 from fedtrain.contract import Role
-from tests.report.test_answers import read_card
-from tests.support.reports import Page
+from tests.support.reports import Page, read_card
 from tests.support.rounds.simulator import SimulatedCluster, a_cluster
 
 NAMES = ["north", "south", "west"]

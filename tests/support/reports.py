@@ -1,7 +1,9 @@
 """Makes trainings and FederatedRounds for tests, and parses the report's pages."""
 
+import html
 import json
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from html.parser import HTMLParser
@@ -9,6 +11,7 @@ from typing import Any
 
 from fedoperator.api.round import FederatedRound, round_name
 from fedoperator.api.training import Training
+from fedoperator.report.pages import page
 
 BEGIN = datetime(2026, 3, 1, 12, tzinfo=UTC)
 DIGEST = "sha256:" + "a" * 64
@@ -138,3 +141,8 @@ class Page(HTMLParser):
             next(s for s in self.scripts if s.startswith('{"rounds"'))
         )
         return found
+
+
+def read_card(key: str, training: Training, records: Sequence[FederatedRound] = ()) -> str:
+    inside = page.render(training, records).partition(f'id="{key}">')[2].partition("</article>")[0]
+    return " ".join(html.unescape(re.sub("<[^>]+>", " ", inside)).split())
