@@ -66,6 +66,28 @@ def test_a_formula_is_escaped_wherever_a_spreadsheet_may_start_a_cell(before, fo
     assert output.escape_formula(before + formula) == f"{before}'{formula}"
 
 
+@pytest.mark.parametrize(
+    ("row", "escaped"),
+    [
+        (["-1", "2+cmd|x!A0;"], "'-1"),  # Where semicolons separate cells, 1,2 is a number.
+        (["-1", "E1+SUM(A1)"], "'-1"),
+        (["x", "a;-1", "2+SUM(A1);"], "a;'-1"),
+        (["x", "a,;-1&", "y", "&cmd|x!A0;,"], "a,;'-1&"),  # The CSV's quotes enclose a string.
+        (["x", "a;+'b", "y", "c'!A1;"], "a;'+'b"),
+        (["-x7Qa", "3 cats (big)"], None),
+        (["+1-202-555-0100", "A fee (monthly)"], None),
+        (["-5", "12", "fee (monthly)"], None),
+        (["x", "-1", "2+SUM(A1)"], None),
+        (["x", "- flu\n- cold", "flu (mild)"], None),
+    ],
+)
+def test_a_formula_cannot_run_on_into_the_next_cells(tmp_path, row, escaped):
+    source = a_table(tmp_path, [["text", *"bcd"[: len(row) - 1]], row])
+    [record] = read(write(source, tmp_path / "a.csv"))
+    changed = [new for new, old in zip(record.values(), row, strict=False) if new != old]
+    assert changed == ([escaped] if escaped else [])
+
+
 def test_standard_output_escapes_names_cells_and_answers_and_counts_them(tmp_path, capsys):
     source = a_table(tmp_path, [["text", "@n"], ["x", "=1;=2"]])
     printed = write(source, io.StringIO(), "@SUM(A1)").getvalue()

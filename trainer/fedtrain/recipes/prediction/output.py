@@ -24,6 +24,9 @@ _FORMULA_START = re.compile(
 )
 # A name before a parenthesis, a program as in cmd|..., or another file as in 'a'!A1 or 'a'#A1
 _BEFORE_LAST_CALL = re.compile(r".*(?=[^\W\d][\W\d]*[(\uff08]|[|\uff5c]|![\w$']|'#)", re.DOTALL)
+# A quote or bracket that may still be open at the end of a cell, or that the CSV's own quote opens
+_LEFT_OPEN = re.compile(r"""(?<![\w.)])["'\[{]|[-+*/^&=<>(:~]\s*\Z""")
+_DECIMALS = re.compile(r"\d*+(?:[eE][-+]?\d++)?+(?![\w,])")
 _STRING_OR_BREAK = re.compile(r'"(?:[^"\\]|\\.)*+"|[\r\n]\s*', re.DOTALL)
 _CONTROL = re.compile(r"[\x00-\x1f]")
 
@@ -143,11 +146,27 @@ def _stage(path: Path) -> Iterator[Path]:
         atomic.rename_over(staged, path)
 
 
-def escape_formula(cell: str) -> str:
-    """Put an apostrophe before = and @, and before a + or - that a call follows in the cell."""
+def escape_formula(cell: str, *, runs_on: bool = False) -> str:
+    """Put an apostrophe before = and @, and before a + or - that a call follows in the cell, or
+    after it if it `runs_on`."""
     before_call = _BEFORE_LAST_CALL.match(cell)
     last_call = before_call.end() if before_call else -1
+    if runs_on:
+        last_call = len(cell)
     return _FORMULA_START.sub(lambda at: "" if at[1] and at.start() > last_call else "'", cell)
+
+
+def _runs_on_to_call(cells: Sequence[str], at: int) -> bool:
+    """Whether a formula may begin in this cell and reach a call in a later one.
+
+    Where semicolons separate cells, a comma can be part of a string or a number, as in -1,2+cmd|x.
+    """
+    cell = cells[at]
+    if not _FORMULA_START.search(cell, min(at, 1)):  # There, no cell begins after a comma.
+        return False
+    rest = ",".join(cells[at + 1 :])
+    is_decimal = cell[-1].isdigit() and _DECIMALS.match(rest)
+    return bool((is_decimal or _LEFT_OPEN.search(cell)) and _BEFORE_LAST_CALL.match(rest))
 
 
 class CsvWriter:
@@ -160,7 +179,10 @@ class CsvWriter:
         self._write_row([*self._layout.list_cells(record), *map(format_prediction, added)])
 
     def _write_row(self, cells: Sequence[str]) -> None:
-        safe = [escape_formula(cell) for cell in cells]
+        safe = [
+            escape_formula(cell, runs_on=_runs_on_to_call(cells, at))
+            for at, cell in enumerate(cells)
+        ]
         self.escaped += sum(new != old for new, old in zip(safe, cells, strict=True))
         self._writer.writerow(safe)
 
