@@ -10,7 +10,7 @@ from fedoperator.api.round import FederatedRound, RoundSpec
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.cli import metric_columns
 from fedoperator.cli.commands import diff
-from fedoperator.cli.main import main
+from fedoperator.cli.main import build_parser, main
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.verdicts import score_table
 from fedoperator.verdicts.result import Result
@@ -95,6 +95,11 @@ def test_every_run_has_a_column_and_is_weighted_by_test_records(tmp_path, capsys
     found = json.loads(capsys.readouterr().out)["runs"][2]["participants"]["small"]
     assert found == {"metrics": {"accuracy": 1.0}, "records": 100}
     assert main(["diff", *runs[:1] * 3]) == main(["diff", runs[0]]) == 0
+
+
+@pytest.mark.parametrize("words", ["a -n team b", "a --all b", "--all a b", "a b -o json"])
+def test_a_flag_may_stand_between_two_runs(words):
+    assert build_parser().parse_args(["diff", *words.split()]).runs == ["a", "b"]
 
 
 def test_scores_outlast_their_round_and_other_test_records_are_named(tmp_path, capsys):

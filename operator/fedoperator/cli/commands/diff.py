@@ -51,7 +51,9 @@ def add_parser(commands: parsing.Commands) -> None:
         description=DESCRIPTION,
         exits={0: "no differences", EXIT_DIFFERENT: "the specs or the models differ"},
     )
-    diff.add_argument("runs", metavar="RUN", nargs="+", help="manifest, run directory or name")
+    # With one argument for all of them, no flag could follow the first.
+    for count, text in ((1, "manifest, run directory or name"), ("*", "those to compare it with")):
+        diff.add_argument("runs", metavar="RUN", nargs=count, action="extend", help=text)
     parsing.add_cluster_flags(diff)
     parsing.add_output_flag(diff)
     diff.add_argument("--all", action="store_true", help="show all metrics")
