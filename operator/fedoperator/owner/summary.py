@@ -109,7 +109,7 @@ def suggest_use(folder: Path, result: final_models.StoredResult) -> str:
         return ""
     out = shlex.quote(choose_folder(folder.name))
     commands = closing_advice.Commands(source=shlex.quote(str(folder)), out=out)
-    return commands.export() if result.recipe is None else f"{commands.predict} > {out}.csv"
+    return commands.export() if result.recipe is None else f"{commands.predict} > {out}.txt"
 
 
 def _describe_consent(snapshot: Snapshot, consent: Consent) -> _Fields:

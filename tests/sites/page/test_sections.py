@@ -60,6 +60,17 @@ def test_an_untested_metric_stands_beside_the_command(site: OwnedSite) -> None:
         assert part in use
 
 
+def test_no_suggested_command_writes_an_unescaped_answer_to_a_csv(site: OwnedSite) -> None:
+    site.allow(offer())
+    site.end(together={"accuracy": 0.9})
+    [file] = site.root.glob("results/*/result.yaml")
+    file.write_text(file.read_text() + "recipe: {name: TextClassification}\n")
+    use = site.read("results").partition("To use it")[2]
+    assert ".csv" not in use
+    for part in (f"- > digits-{UID[:8]}-model.txt", "--out predictions.xlsx"):
+        assert part in use
+
+
 def test_a_limit_below_what_is_spent_is_pointed_out(site: OwnedSite) -> None:
     site.send(site.train(site.start()))
     assert "already used" not in site.read("privacy")

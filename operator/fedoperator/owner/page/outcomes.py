@@ -22,6 +22,7 @@ _MEANING = (
 )
 _INTERVAL = "The true difference is probably in that interval; if it includes 0, there may be none."
 _UNKNOWN = "Gain unknown"
+_FOR_TABLE = "For a table, replace the dash and the rest with its file and --out predictions.xlsx."
 
 
 def render(site: SitePage) -> Raw:
@@ -130,7 +131,7 @@ def _render_command(outcome: Outcome) -> Raw:
     if not outcome.command:
         return paragraph(closing_advice.HAS_LOST)
     objections = gain_text.list_objections(gain.judge_all(outcome.scores, outcome.criterion))
-    hint = f"Run this in a terminal. {closing_advice.TRY_IT if outcome.is_recipe else ''}"
+    hint = f"Run this in a terminal. {_FOR_TABLE if outcome.is_recipe else ''}"
     return join([*map(paragraph, [*objections, hint]), widgets.code_block(outcome.command)])
 
 
