@@ -10714,7 +10714,8 @@ spec:
         - rule: size(self.metadata.name) <= 40 && self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
           messageExpression: '"metadata.name: %s is not a valid name for a training; use at most 40
             lower-case letters, digits and -, beginning with a letter".format([self.metadata.name])'
-        - rule: '!has(self.spec.model.from) || self.spec.model.from != self.metadata.name'
+        - rule: '!has(self.spec.model.from) || !(self.spec.model.from + ''@'').startsWith(self.metadata.name
+            + ''@'')'
           message: names this training itself; give the new training another metadata.name
           fieldPath: .spec.model.from
         - rule: '[(has(self.spec.exchange.claimName) ? self.spec.exchange.claimName : self.metadata.name

@@ -363,7 +363,7 @@ def _check_own_name(spec: TrainingSpec, document: dict[str, Any]) -> Iterator[Fi
     """Check the fields that must not name the training itself, or its exchange volume."""
     meta = document.get("metadata")
     name = meta.get("name") if isinstance(meta, dict) else None
-    if name is not None and spec.model.earlier == name:
+    if name is not None and spec.model.earlier_name == name:
         yield FieldProblem("spec.model.from", name, cross_field.CONTINUES_ITSELF)
     # With only generateName, a new claim is called None-exchange here, which no valid field can
     # name. The API server checks the real name once it has generated it.

@@ -434,6 +434,14 @@ MISTAKES = (
         ),
     ),
     Mistake(
+        "a training that rolls back to its own round",
+        {"model": {"from": "digits@15"}},
+        (
+            "spec.model.from: names this training itself; give the new training another "
+            "metadata.name",
+        ),
+    ),
+    Mistake(
         "a path that leaves its claim",
         {"model": {"claimName": "models", "path": "../a.safetensors"}},
         (
