@@ -9,9 +9,10 @@ from fedoperator.cli.commands import describe
 from fedoperator.controller.metrics.collector import TrainingSnapshot
 from fedoperator.controller.metrics.registry import OperatorMetrics
 from fedoperator.local import console
+from fedoperator.report.data import setbacks
 from fedoperator.rounds.observed import Failure
 from fedoperator.rounds.privacy import abandonment
-from fedoperator.rounds.status import setbacks, training_status
+from fedoperator.rounds.status import training_status
 from fedoperator.tracking import run_data
 from fedtrain.contract import Role
 from tests.support.rounds.resident_simulator import a_resident_cluster

@@ -11,10 +11,10 @@ from fedoperator.cli.commands import describe
 from fedoperator.client import site_reader
 from fedoperator.client.training_reader import LocalSource
 from fedoperator.local import console
+from fedoperator.report.data import setbacks
 from fedoperator.report.pages import page
 from fedoperator.report.text import activity
 from fedoperator.rounds.observed import Failure
-from fedoperator.rounds.status import setbacks
 from fedoperator.runtime import local_commands
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.verdicts import attendance

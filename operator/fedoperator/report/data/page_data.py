@@ -10,7 +10,7 @@ from fedoperator.api.training import Training
 from fedoperator.common.formatting import truncate
 from fedoperator.report.data import curves, timing
 from fedoperator.report.data.curves import Curve
-from fedoperator.rounds.status.setbacks import list_setbacks
+from fedoperator.report.data.setbacks import list_setbacks
 from fedoperator.verdicts.attendance import Absence
 from fedoperator.verdicts.result import (
     ModelScores,

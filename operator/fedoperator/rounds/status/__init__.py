@@ -4,7 +4,6 @@
 - `training_phase`: whether the training runs, is suspended, has succeeded or has failed.
 - `blockers`: the ordered checks that say why a training is blocked, which ask `stuck_tasks`.
 - `outlook`: which tasks need help, and whether a blocked training resumes by itself.
-- `setbacks`: which tasks were lost, are waiting or were retried.
 - `conditions`: the conditions that `kubectl wait`, Helm and Flux read.
 - `output_status`: the status while spec.output is checked or written.
 - `events`: the Kubernetes events for each change.

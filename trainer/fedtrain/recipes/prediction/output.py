@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TextIO
 
-from fedtrain.common import atomic
+from fedtrain.common import atomic, file_status
 from fedtrain.log import log
 from fedtrain.recipes.data.columns import normalize_name
 from fedtrain.recipes.data.json_files import list_members
@@ -140,7 +140,7 @@ def open_output(
 @contextlib.contextmanager
 def _stage(path: Path) -> Iterator[Path]:
     path = path.resolve()
-    mode = path.stat().st_mode & 0o777 if path.exists() else 0o666
+    mode = path.stat().st_mode & 0o777 if file_status.exists(path) else 0o666
     with atomic.stage_file(path, "", mode=mode) as staged:
         yield staged
         atomic.rename_over(staged, path)
