@@ -30,16 +30,23 @@ TRUE = [0] * 400 + [1] * 100
 GUESSER = LabelCounts.from_predictions(TRUE, ([0] * 19 + [1]) * 25, 2)
 LEARNER = LabelCounts.from_predictions(TRUE, [0] * 420 + [1] * 80, 2)
 ALONE = LabelCounts.from_predictions(TRUE, [0, 1] * 250, 2)
+LUCKY = LabelCounts.from_predictions(TRUE, [0] * 488 + [1] * 12, 2)
+"""Gets one message of the rare label right, of which the test records have twelve copies."""
 SHARE = "most common label scores 0.8."
 
 pytestmark = pytest.mark.parametrize(
-    ("counts", "verdict"), [(GUESSER, "too close to tell"), (LEARNER, "gained")]
+    ("counts", "verdict"),
+    [(GUESSER, "too close to tell"), (LUCKY, "too close to tell"), (LEARNER, "gained")],
 )
+
+
+def score(counts):
+    return counts.compute_scores() | ({contract.GROUP_SIZE: 12} if counts is LUCKY else {})
 
 
 def finish(counts):
     metrics = counts.compute_scores()
-    row = {"name": "north", "alone": ALONE.compute_scores(), "together": metrics}
+    row = {"name": "north", "alone": ALONE.compute_scores(), "together": score(counts)}
     row["records"] = {"alone": 500, "together": 500}
     return a_training(
         "north",
@@ -56,7 +63,7 @@ def finish(counts):
 def write_results(folder, name, counts, *, has_labels, **task):
     """Write a task's metrics to the file `name`, and its counts in both of their formats."""
     folder.mkdir(parents=True, exist_ok=True)
-    line = task | {"samples": 500, "metrics": counts.compute_scores()}
+    line = task | {"samples": 500, "metrics": score(counts)}
     (folder / name).write_text(json.dumps(line))
     if has_labels:
         rows = [row._asdict() for row in LabelTable.from_counts(counts).list_rows()]

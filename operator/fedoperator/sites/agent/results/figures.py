@@ -25,7 +25,7 @@ from fedoperator.sites.records.results.history import Entry, FineTuning, Measure
 from fedoperator.sites.records.results.lines import describe_shortfall
 from fedoperator.verdicts import comparison, constant_answer, gain_text, model_choice
 from fedoperator.verdicts.main_metric import Criterion
-from fedoperator.verdicts.measured import count_records
+from fedoperator.verdicts.measured import Measured, count_records
 from fedtrain import contract
 from fedtrain.cards import model_card
 from fedtrain.contract import DATA_LOG, ParticipantTask, RecordCounts, Role, describe_budget
@@ -125,7 +125,8 @@ def _add_metrics(
         constants = {key: one for key, one in measured.constants.items() if key != digest}
         tallies = _read_tallies(folder, offer, home)
         if constant_answer.is_complete(tallies, metrics, count):
-            constants[digest] = constant_answer.compare(tallies)
+            repeats = Measured(together=metrics).group_size
+            constants[digest] = constant_answer.compare(tallies, repeats)
         measured = measured.replace(constants=constants)
     if task.round == 0:
         measured = _add_count(measured.replace(initial=metrics), "initial", count)
