@@ -214,3 +214,29 @@ def test_without_a_deadline_an_evaluation_waits_for_a_full_cluster():
     for key in cluster.active_tasks(Role.EVALUATE):
         cluster.fail_to_start(key, "Unschedulable")
     assert len(wait(cluster, 9 * HOUR).active_tasks(Role.EVALUATE)) == 8
+
+
+@LIMITS
+def test_a_task_that_has_waited_for_a_node_gets_a_whole_deadline_to_start(quorum, limit):
+    cluster = a_sample(quorum=quorum)
+    running, waiting = cluster.active_tasks(Role.TRAIN)
+    cluster.mark_ready(running)
+    cluster.fail_to_start(waiting, "Unschedulable")
+    wait(cluster, limit * 0.8).succeed(running)
+    cluster.settle().fail_to_start(waiting, "ImagePullFailed")
+    assert list_training(wait(cluster.settle(), limit / 2)) == [waiting.participant]
+    assert waiting.participant not in list_training(wait(cluster, limit))
+
+
+@pytest.mark.parametrize("role", [Role.TRAIN, Role.EVALUATE])
+def test_a_brief_outage_after_a_long_download_costs_a_site_nothing(role):
+    sites = [{"name": f"p{n}", "site": f"p{n}"} for n in range(10)]
+    changes = {"selection": {"fraction": 0.5}, "quorum": {}, "rounds": 1, "evaluation": {}}
+    cluster = a_cluster(sites, **changes).in_round(1)
+    while not cluster.active_tasks(role):
+        cluster.succeed_all()
+    slow = hold_up_first(cluster, "Downloading", role)
+    key = wait(cluster, HOUR).task(slow, role)
+    cluster.fail_to_start(key, "SiteAway")
+    assert wait(cluster.settle(), HOUR / 4).active_tasks(role) == [key]
+    assert key not in wait(cluster, HOUR / 2).active_tasks(role)
