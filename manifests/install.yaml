@@ -11386,8 +11386,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11524,8 +11524,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11665,8 +11665,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -11801,8 +11801,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -11961,8 +11961,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -12098,8 +12098,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12251,8 +12251,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -12475,8 +12475,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12763,8 +12763,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -12981,8 +12981,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -13122,8 +13122,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -13276,8 +13276,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string

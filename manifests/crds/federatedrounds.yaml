@@ -459,8 +459,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -597,8 +597,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -738,8 +738,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -874,8 +874,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1034,8 +1034,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -1171,8 +1171,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1324,8 +1324,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -1548,8 +1548,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -1836,8 +1836,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -2054,8 +2054,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -2195,8 +2195,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -2349,8 +2349,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string

@@ -94,7 +94,12 @@ def test_every_run_has_a_column_and_is_weighted_by_test_records(tmp_path, capsys
     assert main(["diff", *runs, "-o", "json"]) == diff.EXIT_DIFFERENT
     found = json.loads(capsys.readouterr().out)["runs"][2]["participants"]["small"]
     assert found == {"metrics": {"accuracy": 1.0}, "records": 100}
-    assert main(["diff", *runs[:1] * 3]) == main(["diff", runs[0]]) == 0
+    assert main(["diff", *runs[:1] * 3]) == 0
+
+
+def test_one_run_is_not_called_equal_to_nothing():
+    with pytest.raises(SystemExit):
+        build_parser().parse_args(["diff", "a"])
 
 
 @pytest.mark.parametrize("words", ["a -n team b", "a --all b", "--all a b", "a b -o json"])

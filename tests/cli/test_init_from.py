@@ -324,6 +324,28 @@ def test_the_round_is_written_into_the_manifest(init, out, flags):
     assert ("from round 1 of" in printed) == bool(flags)
 
 
+def test_a_longer_second_training_also_keeps_every_head(init):
+    init(write_table(tickets(range(90))), *COLUMNS, "--out=first")
+    for rounds, kept in ((60, 61), (10_000, 10_000)):
+        init("tickets.csv", "--from=first", f"--rounds={rounds}", f"--out=from{rounds}")
+        init("tickets.csv", *COLUMNS, f"--rounds={rounds}", f"--out=new{rounds}")
+        for project in (f"from{rounds}", f"new{rounds}"):
+            assert read_manifest(project)["spec"]["keep"]["last"] == kept
+
+
+def test_a_variant_with_a_members_own_settings_is_named_when_it_is_refused(init):
+    init(write_table(tickets(range(90))), *BY_BRANCH, "--out=first")
+    finish("first", "own", settings=["participants[a].recipe.microBatchSize=2"])
+    printed = init("tickets.csv", "--from=first/own", "--out=second", code=1)
+    assert "first/own gives a its own recipe settings" in printed
+
+
+def test_the_summary_counts_only_the_steps_of_a_sample(init):
+    init(write_table(tickets(range(90))), *BY_BRANCH, "--rounds=6", "--out=first")
+    edit_spec("first", selection={"fraction": 0.5})
+    assert "take 240 steps in all" in init("tickets.csv", "--from=first", "--out=second")
+
+
 def test_a_round_needs_from_and_no_flag_is_abbreviated(init):
     assert "--rounds" in init(write_table(tickets(range(90))), *COLUMNS, "--round=3", code=1)
     for words in (["init", "tickets.csv", "--epoch=3"], ["models", "list", "out", "--names=a"]):

@@ -9484,8 +9484,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9622,8 +9622,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9763,8 +9763,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -9899,8 +9899,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10059,8 +10059,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -10196,8 +10196,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10349,8 +10349,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string
@@ -10573,8 +10573,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -10861,8 +10861,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -11079,8 +11079,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -11220,8 +11220,8 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, when its last wait for resident
-                        pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                      description: When it was invited as a stand-in, or when its last wait for room,
+                        a queue or a download ended. It then has a deadline to start.
                     notBefore:
                       format: date-time
                       type: string
@@ -11374,8 +11374,8 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, when its last wait for resident
-                      pods ended, or when a fine-tuning found room. It then has a deadline to start.
+                    description: When it was invited as a stand-in, or when its last wait for room,
+                      a queue or a download ended. It then has a deadline to start.
                   notBefore:
                     format: date-time
                     type: string

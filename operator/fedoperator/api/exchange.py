@@ -66,10 +66,13 @@ class Exchange(Model):
         return self.claim_name or f"{training}-exchange"
 
 
+MOST_KEPT = 10000
+
+
 class Keep(Model):
     """How many global models and updates stay on the exchange volume; older ones are deleted."""
 
-    last: Annotated[int, Field(ge=2, le=10000)] = 3
+    last: Annotated[int, Field(ge=2, le=MOST_KEPT)] = 3
     """Number of latest global models to keep. It is at least 2, because participants may still be
     evaluating the previous one."""
 

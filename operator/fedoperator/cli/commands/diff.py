@@ -52,7 +52,7 @@ def add_parser(commands: parsing.Commands) -> None:
         exits={0: "no differences", EXIT_DIFFERENT: "the specs or the models differ"},
     )
     # With one argument for all of them, no flag could follow the first.
-    for count, text in ((1, "manifest, run directory or name"), ("*", "those to compare it with")):
+    for count, text in ((1, "manifest, run directory or name"), ("+", "those to compare it with")):
         diff.add_argument("runs", metavar="RUN", nargs=count, action="extend", help=text)
     parsing.add_cluster_flags(diff)
     parsing.add_output_flag(diff)

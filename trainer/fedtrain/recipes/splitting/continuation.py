@@ -13,7 +13,7 @@ def check_labels(lost: Sequence[str], forget: Collection[str]) -> None:
     if labels := [label for label in lost if normalize_label(label) not in allowed]:
         raise UndeclaredError(
             f"--from: no training record has {', '.join(map(repr, labels))} any more, so the model "
-            "would forget them; add some records of each, or give them up with --forget",
+            "would forget them; add some records of each, or accept that with --forget",
             [f"--forget={label}" for label in labels],
         )
 

@@ -5,6 +5,7 @@ import copy
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from fedoperator.api.exchange import MOST_KEPT
 from fedoperator.api.initial_model import split_round
 from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS
 from fedoperator.cli.commands.init.earlier_project import EarlierProject
@@ -41,6 +42,9 @@ def choose_tuning(options: argparse.Namespace, earlier: EarlierProject) -> dict[
     spec: dict[str, Any] = copy.deepcopy(earlier.document["spec"])
     spec.pop("suspend", None)
     spec["rounds"] = options.rounds or earlier.spec.rounds
+    keeps_every_head = earlier.spec.keep.last > earlier.spec.rounds
+    if keeps_every_head and spec["recipe"].get("freezeBase") and "keep" in spec:
+        spec["keep"]["last"] = min(spec["rounds"] + 1, MOST_KEPT)
     recipe, evaluation = spec["recipe"], spec.get("evaluation", {})
     if "every" in evaluation:
         evaluation["every"] = min(evaluation["every"], spec["rounds"])

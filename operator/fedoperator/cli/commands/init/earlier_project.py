@@ -165,8 +165,12 @@ def _read_project(given: Path) -> EarlierProject:
         document = run_settings.adopt(document, training.spec)
         spec = run_settings.parse_spec(document)
     reads_own_files = spec.recipe is not None and spec.recipe.data.files == [TRAIN_FILE]
-    has_overrides = any(one.recipe for one in spec.participants)
-    if has_overrides or not (project_folders.is_project(document) and reads_own_files):
+    if overridden := next((one.name for one in spec.participants if one.recipe), None):
+        raise UsageError(
+            f"--from: {given} gives {overridden} its own recipe settings, which init cannot carry "
+            "over; to continue it, copy the manifest and set spec.model.from"
+        )
+    if not (project_folders.is_project(document) and reads_own_files):
         raise UsageError(
             f"--from: {folder / MANIFEST} does not read its data as init writes it; to continue "
             "it, copy it and set spec.model.from"

@@ -11,6 +11,7 @@ import statistics
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from fedoperator.api.exchange import MOST_KEPT
 from fedoperator.api.recipe_defaults import USUAL_EPOCHS
 from fedtrain.contract import MOST_EPOCHS, RECIPES, SHARED_NOISE_ALONE_ROUNDS, RecipeInfo
 
@@ -79,7 +80,7 @@ def choose_curve(recipe: str, rounds: int, *, multi_label: bool) -> dict[str, An
     return {
         "evaluation": {"every": min(rounds, _HEAD_EVALUATION_EVERY)},
         "keep": {
-            "last": rounds + 1,
+            "last": min(rounds + 1, MOST_KEPT),
             "best": 1,
             "metric": "macro_f1" if multi_label else "accuracy",
         },
