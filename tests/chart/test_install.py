@@ -143,8 +143,7 @@ def test_an_installed_operator_is_ready_prepares_a_training_and_is_refused_nothi
     real.kubectl("create", "--filename=-", document=a_training())
     job = "job/digits-prepare-0-1"
     real.kubectl("wait", "--for=create", job, "--timeout=30s")
-    real.kubectl("wait", "--for=condition=Complete", job, "--timeout=90s")
-    real.kubectl("wait", "--for=create", "job/digits-init-0-north-1", "--timeout=30s")
+    real.kubectl("wait", "--for=create", "job/digits-init-0-north-1", "--timeout=120s")
     training = yaml.safe_load(real.kubectl("get", "fedt/digits", "--output=yaml"))
     assert training["status"]["phase"] in ("Initialising", "Blocked")
 

@@ -38,6 +38,12 @@ def test_one_pod_binds_all_new_claims_where_the_trainers_run(lab: Lab) -> None:
     assert lab.list_objects() == before
 
 
+def test_a_scratch_claim_has_room_for_a_base_model_that_the_hub_serves(lab: Lab) -> None:
+    lab.spec |= {"exchange": {"size": "2Gi"}, "model": {"base": {"claimName": "base"}}}
+    said = lab.apply(*FLAGS, "--claim=base=north", "--claim-size=base=20Gi", "--dry-run")
+    assert "claim north-scratch would be created: 22Gi, ReadWriteOnce" in said
+
+
 def test_participants_on_different_nodes_get_their_disks_there(lab: Lab) -> None:
     lab.spec["exchange"] = {"size": "1Gi", "storageClassName": "files"}
     lab.spec["participants"][1]["trainer"] = {"nodeSelector": {"pool": "other"}, "nodes": 2}

@@ -96,7 +96,7 @@ def two_nodes(cpu="8", provisioner="ebs.csi.aws.com", **claims):
 
 
 def test_a_class_of_disks_needs_read_write_once():
-    (told,) = short(two_nodes(), exchange={"size": "1Gi"})
+    (told,) = short(two_nodes(), exchange={"size": "1Gi", "access": "Mounted"})
     assert told.startswith("exchange.accessModes: ebs.csi.aws.com")
     assert short(two_nodes(), exchange=DISK) == []
     assert short(two_nodes(provisioner="openebs.io/nfsrwx"), exchange={"size": "1Gi"}) == []

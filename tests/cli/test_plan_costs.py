@@ -57,6 +57,14 @@ def test_only_the_adapter_is_exchanged_and_saved(plan):
     assert told["remarks"] == []
 
 
+def test_a_served_trainings_scratch_also_holds_the_base_and_the_copies(plan):
+    served, mounted = (
+        read(plan, adapters={"rank": 16}, exchange={"size": "30Gi"} | access)["site"]["scratch"]
+        for access in ({}, {"access": "Mounted"})
+    )
+    assert served - mounted == pytest.approx(2 * WEIGHTS + 12 * ADAPTER, rel=1e-3)
+
+
 def test_the_share_counts_every_stage_and_the_checkpoints(plan):
     time = read(plan, *SPEEDS, **ALL_WEIGHTS)["round"]
     assert time["idle"]["upload"] == pytest.approx(33.1, abs=0.1)

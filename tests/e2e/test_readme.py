@@ -1,10 +1,7 @@
 """What users copy works on a real cluster: the README's manifest and an example's Dockerfile.
 The tests share a cluster, whose node takes minutes to unpack torch."""
 
-import json
 import shutil
-from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
@@ -14,6 +11,7 @@ from devcluster.layout import Layout
 from fedoperator.api.field_types import parse_quantity
 from tests.support import docs, e2e
 from tests.support.e2e import NAMESPACE
+from tests.support.readme import measure_loss, shrink_manifest, write_inputs
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release]
 
@@ -75,45 +73,6 @@ def test_the_image_of_the_recipes_has_the_compiled_kernel(node):
 
     e2e.wait_until("its end", lambda: read_phase() in ("Succeeded", "Failed"), seconds=900, pause=2)
     assert read_phase() == "Succeeded", stack.kubectl("logs", "kernel")
-
-
-def shrink_manifest(memory: str) -> dict[str, Any]:
-    """The README's manifest with a tiny model, two rounds, a fine-tuning, and `memory` for GPUs."""
-    ((_, text),) = docs.blocks(docs.ROOT / "README.md", "yaml")
-    training = yaml.safe_load(text)
-    training["spec"]["model"]["base"] = {"claimName": "base"}
-    training["spec"]["exchange"]["storageClassName"] = "standard"
-    training["spec"]["rounds"] = 2
-    parameters = {"epochs": 2, "schedule": "Linear"}
-    training["spec"]["personalization"] = {"fineTune": {"parameters": parameters}}
-    training["spec"]["trainer"]["resources"] = {"requests": {"cpu": "100m", "memory": memory}}
-    return training
-
-
-def write_inputs(folder: Path) -> list[str]:
-    """Write a base model and data at 10:1, and return the flags that provide them."""
-    from tests.support.recipes.sft import a_model, a_tokenizer
-
-    a_model().save_pretrained(folder / "base")
-    a_tokenizer().save_pretrained(folder / "base")
-    for name, count in {"north": 2000, "south": 200}.items():
-        prompts = (" ".join(f"w1{digit}" for digit in f"{n:04}") for n in range(count))
-        lines = (json.dumps({"prompt": prompt, "completion": "w11 w12"}) for prompt in prompts)
-        (folder / name).mkdir()
-        (folder / name / "notes.jsonl").write_text("\n".join(lines))
-    return [f"--claim={name}={folder / name}" for name in ("base", "north", "south")]
-
-
-def measure_loss(folder: Path) -> float:
-    """The loss of an answer like those in the data, with Transformers alone."""
-    import transformers
-
-    tokenizer = transformers.AutoTokenizer.from_pretrained(folder)
-    tokens = tokenizer("w3 w19 w11 w12 w13 w2 w4 w11 w12 w2", return_tensors="pt").input_ids
-    labels = tokens.clone()
-    labels[:, :-3] = -100
-    model = transformers.AutoModelForCausalLM.from_pretrained(folder)
-    return model(tokens, labels=labels).loss.item()
 
 
 def test_the_manifest_ends_with_a_merged_model_if_only_one_participant_fits(node, tmp_path):

@@ -17,6 +17,7 @@ import pytest
 from benchmarks.harness.certificates import a_certificate
 from devcluster import binaries, cluster, images, lock, settings, shell, stack
 from devcluster.layout import Layout
+from fedoperator.resources import claims
 from fedtrain import contract
 from tests.support.e2e import (
     NAMESPACE,
@@ -46,8 +47,8 @@ UPGRADES = {
 }
 """The flags and the releases for each round. Only the last ones bring the chart's new defaults."""
 TRAININGS: dict[str, dict[str, Any]] = {
-    "plain": {"output": {"claimName": "models"}},
-    "resident": {"pods": "Resident"},
+    "plain": {"output": {"claimName": "models"}, "exchange": {"size": "1Gi"}},
+    "resident": {"pods": "Resident", "exchange": {"size": "1Gi"}},
     "remote": {
         "participants": [{"name": "north"}, {"name": "south", "site": SITE}],
         "exchange": {"claimName": "fedtrain-sites"},
@@ -194,7 +195,10 @@ def test_trainings_continue_in_their_pods_and_with_their_consent(released):
             wait_until("the old pods are gone", lambda at=namespace: list_images(at) == {image})
         if SITE not in namespaces:
             train_with_released_agent(released)
+        start("plain", released.trainer, a_script(GATE), **TRAININGS["plain"])  # unchanged
         assert wait_for_trainers(number) == trainers
+        for pod in pods("plain", "fedtrain.dev/role=train"):
+            assert "plain-exchange" in claims.list_mounted(pod["spec"])
         for pod in trainers:
             stack.kubectl("exec", "-n", *pod, "--", "touch", f"/tmp/{number}")
 

@@ -79,3 +79,29 @@ def test_a_full_copy_is_not_blamed_on_the_exchange_volume():
 def test_a_training_that_has_started_without_the_pin_stays_mounted():
     stored = a_training(exchange={"size": "1Gi"}).replace(status=TrainingStatus(started_at=START))
     assert not admission.pin_defaults(stored, BUILT_IN).spec.has_hub
+
+
+BASE = {"model": {"base": {"hub": "org/llama"}}}
+SCRATCH = [{"name": "north", "scratch": {"claimName": "north"}}]
+
+
+@pytest.mark.parametrize(
+    ("exchange", "spec", "access"),
+    [
+        ({}, {}, "Served"),
+        ({}, BASE | {"participants": SCRATCH}, "Served"),
+        ({}, BASE, "Mounted"),
+        ({}, {"participants": [{"name": "north", "trainer": {"nodes": 2}}]}, "Mounted"),
+        ({"storageClassName": "efs"}, {}, "Mounted"),
+        ({"accessModes": ["ReadWriteOnce"]}, {}, "Mounted"),
+        ({"size": None, "claimName": "own"}, {}, "Mounted"),
+        ({"access": "Mounted"}, {}, "Mounted"),
+        ({"access": "Served", "storageClassName": "efs"}, BASE, "Served"),
+    ],
+)
+def test_the_default_is_chosen_once(exchange, spec, access):
+    training = a_training(exchange={"size": "1Gi"} | exchange, **spec)
+    pinned = admission.pin_defaults(training, BUILT_IN)
+    assert (pinned.status.exchange_access, pinned.spec.has_hub) == (access, access == "Served")
+    edited = pinned.replace(spec=a_training(exchange={"size": "1Gi"}, **BASE).spec)
+    assert admission.pin_defaults(edited, BUILT_IN).spec.has_hub == (access == "Served")

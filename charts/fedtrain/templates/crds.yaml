@@ -4628,7 +4628,9 @@ spec:
                     - Mounted
                     type: string
                     description: 'Served: participants copy their files from the hub, so any disk
-                      works across nodes. Mounted: they mount the claim. Default: Mounted.'
+                      works across nodes. Mounted: they mount the claim. Default: Served, unless you
+                      set claimName, storageClassName or accessModes, a trainer has several nodes,
+                      or a participant has no scratch for a base model.'
                   accessModes:
                     items:
                       enum:

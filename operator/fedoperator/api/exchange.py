@@ -39,7 +39,8 @@ class Exchange(Model):
 
     access: Access | None = None
     """Served: participants copy their files from the hub, so any disk works across nodes. Mounted:
-    they mount the claim. Default: Mounted."""
+    they mount the claim. Default: Served, unless you set claimName, storageClassName or
+    accessModes, a trainer has several nodes, or a participant has no scratch for a base model."""
 
     access_modes: AccessModes | None = None
     """Access modes of the claim to create. Default: ReadWriteOnce if it is served, and otherwise

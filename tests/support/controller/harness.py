@@ -42,7 +42,7 @@ def a_training(participants: Sequence[str] = ("north", "south"), **changes: Any)
         "rounds": 2,
         "trainer": {"image": "digits:1", "command": ["torchrun", "train.py"]},
         "participants": [{"name": name} for name in participants],
-        "exchange": {"size": "1Gi"},
+        "exchange": {"size": "1Gi", "accessModes": ["ReadWriteMany"]},
         "quorum": {"minimum": len(participants)},
     }
     return {

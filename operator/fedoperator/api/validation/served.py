@@ -17,8 +17,14 @@ def can_serve(spec: TrainingSpec) -> bool:
 
 
 def choose_access(spec: TrainingSpec) -> Access:
-    """spec.exchange.access of a new training."""
-    return spec.exchange.access or "Mounted"
+    """spec.exchange.access of a new training. A manifest that says where its volume comes from is
+    written for mounting that, and without scratch, every pod would copy the base model again."""
+    exchange = spec.exchange
+    if exchange.access is not None:
+        return exchange.access
+    names_storage = exchange.claim_name or exchange.storage_class_name or exchange.access_modes
+    has_room = spec.model.base is None or spec.all_have_scratch
+    return "Served" if can_serve(spec) and has_room and not names_storage else "Mounted"
 
 
 def cel_can_serve(spec: str) -> str:

@@ -73,10 +73,7 @@ MISTAKES = (
     Mistake(
         "no exchange",
         {"exchange": None},
-        (
-            "spec.exchange: is missing; give a mapping, like "
-            "{size: 10Gi, accessModes: [ReadWriteOnce]}",
-        ),
+        ("spec.exchange: is missing; give a mapping, like {size: 10Gi}",),
         theirs="spec.exchange: Required value",
     ),
     Mistake(
