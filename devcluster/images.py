@@ -130,11 +130,6 @@ def base() -> str:
     return _bootstrap("trixie", *(f"--customize-hook={command}" for command in _ADD_PYTHON))
 
 
-def released_base() -> str:
-    """Like `base`, with Python 3.11, for which the released versions pin their packages."""
-    return _bootstrap("bookworm", "--include=python3,python3-venv,python3-pip")
-
-
 def _bootstrap(suite: str, *additions: str) -> str:
     options = (*_BASE_OPTIONS, *additions, suite)
     key = hashlib.sha256(" ".join(options).encode()).hexdigest()[:12]

@@ -84,8 +84,7 @@ def upgrade(namespace: str, chart: Path, image: str, *options: str) -> str:
 
 
 def build_released(tag: str, source: Path, target: str) -> None:
-    base = f"BASE={images.released_base()}"
-    images.build(images.Build(tag=tag, context=source, target=target, arguments=(base,)))
+    images.build(images.Build(tag=tag, context=source, target=target))
 
 
 @pytest.fixture
