@@ -2,7 +2,8 @@
 
 It reads the base model, global models, a key holder's set, and its own token and receipts, but no
 update and no masked sum. It writes only the output of a task that the operator is waiting for,
-within the limits that the gateway applies to sites, so it cannot fill the volume.
+within the limits that the gateway applies to sites. Those bound an update by the model's size, but
+an initial model hardly at all.
 """
 
 import json
