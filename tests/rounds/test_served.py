@@ -105,3 +105,10 @@ def test_the_default_is_chosen_once(exchange, spec, access):
     assert (pinned.status.exchange_access, pinned.spec.has_hub) == (access, access == "Served")
     edited = pinned.replace(spec=a_training(exchange={"size": "1Gi"}, **BASE).spec)
     assert admission.pin_defaults(edited, BUILT_IN).spec.has_hub == (access == "Served")
+
+
+def test_the_status_says_that_a_member_is_copying_its_files():
+    cluster = start()
+    cluster.fail_to_start(cluster.active_tasks(Role.TRAIN)[0], "CopyingFiles")
+    status = cluster.settle().training.status
+    assert (status.phase, status.reason) == ("Training", "CopyingFiles")
