@@ -56,7 +56,8 @@ def site(tmp_path: Path) -> Iterator[Actions]:
     for name in ("scripts", "data", "base"):
         (tmp_path / name).mkdir()
     (tmp_path / "scripts/train.py").write_text("print(1)")
-    (tmp_path / "data/a.csv").write_text("id,text,Befund,label\n1,a,b,heart\n")
+    rows = "".join(f"{n},a{n},b{n},heart\n" for n in range(150))  # enough people for a budget
+    (tmp_path / "data/a.csv").write_text(f"id,text,Befund,label\n{rows}")
     out = tmp_path / "out"
     consents = FileConsentStore(out / "consents", scripts=SiteScripts(tmp_path / "scripts", out))
     consents.check(an_offer(), NOW)
