@@ -44,7 +44,7 @@ def choose_tuning(options: argparse.Namespace, earlier: EarlierProject) -> dict[
     spec["rounds"] = options.rounds or earlier.spec.rounds
     keeps_every_head = earlier.spec.keep.last > earlier.spec.rounds
     if keeps_every_head and spec["recipe"].get("freezeBase") and "keep" in spec:
-        spec["keep"]["last"] = min(spec["rounds"] + 1, MOST_KEPT)
+        spec["keep"]["last"] = max(earlier.spec.keep.last, min(spec["rounds"] + 1, MOST_KEPT))
     recipe, evaluation = spec["recipe"], spec.get("evaluation", {})
     if "every" in evaluation:
         evaluation["every"] = min(evaluation["every"], spec["rounds"])
