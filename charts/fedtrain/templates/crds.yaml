@@ -5151,8 +5151,8 @@ spec:
                     description: 'What happens if too few participants report. Retry: the operator
                       keeps the reported updates and invites the failed participants again, with as
                       many new participants as the quorum lacks. A sample runs no more at once than
-                      its size. Late ones get twice the time, up to ten deadlines. Fail: the training
-                      fails. Default: Retry.'
+                      its size, apart from stalled sites. Late ones get twice the time, up to ten
+                      deadlines. Fail: the training fails. Default: Retry.'
                     enum:
                     - Retry
                     - Fail

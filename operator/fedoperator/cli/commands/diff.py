@@ -84,7 +84,8 @@ def run(options: argparse.Namespace) -> int:
     fields = [list(changes.diff(sides[0].spec, side.spec)) for side in sides]
     rounds = [list(compare_rounds(sides[0], side)) for side in sides]
     differ = any(fields) or any(row["same"] is False for rows in rounds for row in rows)
-    code, is_pair = EXIT_DIFFERENT if differ else 0, len(sides) == 2
+    code = EXIT_DIFFERENT if differ else 0
+    is_pair = len(sides) == 2
     if options.output == "json":
         parsing.print_json(
             _describe_pair(sides, fields[1], rounds[1])

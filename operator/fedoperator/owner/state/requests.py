@@ -59,11 +59,9 @@ class Draft:
 def find_draft(drafts: Iterable[Draft], consent: Consent) -> Draft:
     """The draft for the consent's present request and answer, or else an empty one."""
     for one in drafts:
-        is_same = (one.consent.name, one.consent.status.asked) == (
-            consent.name,
-            consent.status.asked,
-        )
-        if is_same and one.consent.has_answer_of(consent):
+        old = one.consent
+        is_same = old.name == consent.name and old.status.asked == consent.status.asked
+        if is_same and old.has_answer_of(consent):
             return one
     return Draft(consent, None)
 

@@ -46,10 +46,8 @@ def describe(agent: Agent, now: datetime) -> Iterator[tuple[str, SiteActivity]]:
     for name, consent in agent.consents.read_all().items():
         if consent is None or consent.spec.allow is None:
             continue
-        uid, shown = (
-            consent.spec.allow.training,
-            SiteActivity(updated_at=now, problem=problems.get(name)),
-        )
+        uid = consent.spec.allow.training
+        shown = SiteActivity(updated_at=now, problem=problems.get(name))
         notice = (agent.trainings or {}).get(uid)
         is_offered = any(offer.task.uid == uid for offer in agent.list_open_offers())
         if agent.is_cut_off:
