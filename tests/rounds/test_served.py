@@ -8,7 +8,7 @@ from fedoperator.rounds.jobs import admission
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
 from tests.support.rounds.resident_simulator import ResidentCluster
-from tests.support.rounds.simulator import START, a_training
+from tests.support.rounds.simulator import START, SimulatedCluster, a_training
 
 SERVED = {"size": "1Gi", "access": "Served"}
 
@@ -56,6 +56,26 @@ def test_a_full_volume_blocks_the_training_while_the_members_keep_their_updates(
     assert (status.phase, status.reason) == ("Blocked", "ExchangeFull")
     cluster.in_round(2)
     accepted = [(task.state, task.attempt) for task in cluster.round(1).status.participants]
+    assert accepted == [("Accepted", 1)] * 2
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("pods", ["PerRound", "Resident"])
+@pytest.mark.parametrize("number", [1, 2])
+def test_a_pod_that_is_evicted_without_a_hub_leaves_its_attempt_to_the_next_pod(pods, number):
+    """Only the same attempt can send the update on the scratch claim, and so is not charged."""
+    cluster = start(pods=pods).in_round(number)
+    north, south = cluster.active_tasks(Role.TRAIN)
+    for key in (north, south):
+        cluster.mark_ready(key)
+    evicted = cluster.job_for(north)
+    cluster.settle().jobs.pop(cluster.hub)
+    cluster.settle().advance_time(minutes=15)
+    SimulatedCluster.fail(cluster, evicted, Failure.FREE, "Disrupted")
+    del cluster.finished[evicted]  # the next pod need not end the same way
+    cluster.settle().advance_time(minutes=15)
+    cluster.in_round(number + 1)
+    accepted = [(task.state, task.attempt) for task in cluster.round(number).status.participants]
     assert accepted == [("Accepted", 1)] * 2
 
 

@@ -6,6 +6,7 @@ they reconnect and send what they have finished meanwhile.
 
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.rounds.context import Context
+from fedoperator.rounds.observed import Failure, WorkloadStatus
 
 HUB_AWAY = "HubAway"
 
@@ -14,6 +15,13 @@ def holds_up(context: Context, task: TaskStatus) -> bool:
     """Whether the task is a participant's in this cluster, and runs without a hub."""
     is_here = bool(task.name) and context.spec.site_for(task.name) is None
     return is_here and task.state == "Running" and context.awaits_hub
+
+
+def keeps_attempt(context: Context, task: TaskStatus, job: WorkloadStatus) -> bool:
+    """Whether a failed Job is made again. Its pod may have left an update on the scratch claim,
+    which only the same attempt can send without training, and so without spending a budget."""
+    is_served = context.spec.exchange.is_served
+    return is_served and job.failure is Failure.FREE and holds_up(context, task)
 
 
 def track(context: Context, before: TaskStatus, task: TaskStatus) -> TaskStatus:
