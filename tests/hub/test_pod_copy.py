@@ -132,12 +132,30 @@ def test_a_model_that_the_hub_lacks_fails_the_task_as_on_a_mounted_volume(hub):
 
 
 @pytest.mark.system
-def test_a_full_volume_ends_the_hub_and_loses_no_update(tmp_path):
+@pytest.mark.promise
+def test_an_initial_model_cannot_fill_the_volume(tmp_path):
     (volume := tmp_path / "exchange").mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=600k", "tmpfs", volume], check=True)
     try:
         hub = ServingHub(tmp_path)
+        hub.open(task := a_task(role=Role.INIT))
+        code = finish(hub.launch(task, SCRIPT))
+        hub.kill()
+        message = Message.decode((hub.folder / "north-scratch/message").read_text())
+        assert (code, message.reason) == (Exit.DATA, "FileRefused")
+        assert not list(volume.rglob(contract.MODEL_FILE))
+    finally:
+        subprocess.run(["umount", "--lazy", volume], check=True)
+
+
+@pytest.mark.system
+def test_a_full_volume_ends_the_hub_and_loses_no_update(tmp_path):
+    (volume := tmp_path / "exchange").mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=900k", "tmpfs", volume], check=True)
+    try:
+        hub = ServingHub(tmp_path)
         task, scratch = initialize(hub)
+        hub.put("another-training", bytes(300_000))
         pod = hub.launch(task, SCRIPT)
         assert hub.process.wait(90) == Exit.EXCHANGE
         hub.kill()

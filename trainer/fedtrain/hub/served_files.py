@@ -2,13 +2,14 @@
 
 It reads the base model, global models, a key holder's set, and its own token and receipts, but no
 update and no masked sum. It writes only the output of a task that the operator is waiting for,
-within the limits that the gateway applies to sites. Those bound an update by the model's size, but
-an initial model hardly at all.
+within the limits that the gateway applies to sites. Those bound an update by the model's size. An
+initial model may take half of the free space, because a round needs at least as much again.
 """
 
 import json
 import os
 import re
+import shutil
 import threading
 from collections import defaultdict
 from collections.abc import Iterable
@@ -17,7 +18,7 @@ from pathlib import Path
 
 from fedtrain import contract
 from fedtrain.common import file_status
-from fedtrain.contract import ParticipantTask, UploadRefused
+from fedtrain.contract import ParticipantTask, Role, UploadRefused
 from fedtrain.files import base_model, publication
 
 _PATH = re.compile(r"(base|global/\d+/[-\w]+|updates/[-\w]+(?:/\d+/[-\w]+)?)/(.*)", re.ASCII)
@@ -96,6 +97,8 @@ class ServedFiles:
             if name != receipt:
                 contract.check_upload(task.role, name, size, self._measure_model())
                 contract.check_file_count(staging, name)
+                if task.role is Role.INIT:
+                    _check_room(staging / name, size)
                 _write(staging / name, blocks)
                 return
             if size > contract.RECEIPT_SIZE_LIMIT:
@@ -129,6 +132,14 @@ def _is_readable(participant: str, folder: str, name: str) -> bool:
     if rest[0].startswith(contract.GATHERED_LABEL):
         return name in (contract.SCHEMA_FILE, contract.SET_FILE)
     return contract.is_model_file(name)
+
+
+def _check_room(path: Path, size: int) -> None:
+    path.unlink(missing_ok=True)  # of a broken upload
+    stored = sum(file.stat().st_size for file in path.parent.iterdir())
+    if stored + size > shutil.disk_usage(path.parent).free - size:
+        message = "the initial model would fill over half of the exchange volume; enlarge its claim"
+        raise UploadRefused("FileTooLarge", message)
 
 
 def _write(path: Path, blocks: Iterable[bytes]) -> None:
