@@ -10,47 +10,14 @@ from fedoperator.api.validation import mistakes, validate
 from fedoperator.client import cluster_fields
 from fedoperator.rounds.status.warnings import overrides
 from tests.support.docs import DOCS, ROOT, blocks
+from tests.support.manifest_pieces import WHOLE, whole
 
-WHOLE: dict[str, Any] = {
-    "apiVersion": "fedtrain.dev/v1alpha1",
-    "kind": "FederatedTraining",
-    "metadata": {"name": "piece"},
-}
-REST: dict[str, Any] = {
-    "rounds": 3,
-    "trainer": {"image": "registry.example.com/piece", "command": ["torchrun", "train.py"]},
-    "participants": [
-        {"name": f"hospital-{letter}", "scratch": {"claimName": f"scratch-{letter}"}}
-        for letter in "abcdefghi"
-    ],
-    "exchange": {"size": "1Gi"},
-}
 PAGES = [*sorted(DOCS.rglob("*.md")), ROOT / "README.md"]
 PIECES = [
     pytest.param(text, id=f"{page.relative_to(ROOT)}-{number}")
     for page in PAGES
     for number, (_, text) in enumerate(blocks(page, "yaml"))
 ]
-
-
-def whole(piece: dict[str, Any]) -> dict[str, Any] | None:
-    """A complete training that contains `piece`, or None if the YAML belongs to another
-    resource.
-    """
-    if piece.get("kind", "FederatedTraining") != "FederatedTraining":
-        return None
-    spec = piece.get("spec", {key: value for key, value in piece.items() if key not in WHOLE})
-    if unknown := set(spec) - {field.alias for field in TrainingSpec.model_fields.values()}:
-        pytest.fail(f"no fields of a training: {', '.join(sorted(unknown))}")
-    # A recipe brings its own command.
-    trainer = {"image": REST["trainer"]["image"]} if "recipe" in spec else REST["trainer"]
-    if any("site" in participant for participant in spec.get("participants", ())):
-        trainer = {**trainer, "image": f"{trainer['image']}@sha256:{'0' * 64}"}
-        spec = {"exchange": {"claimName": "fedtrain-sites"}, **spec}
-    spec = {**REST, **spec, "trainer": {**trainer, **spec.get("trainer", {})}}
-    if any(key in spec for key in ("stop", "keep")):
-        spec.setdefault("evaluation", {})
-    return {**WHOLE, "metadata": {**WHOLE["metadata"], **piece.get("metadata", {})}, "spec": spec}
 
 
 def test_there_are_pieces() -> None:
