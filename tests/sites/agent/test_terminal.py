@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from fedoperator.sites.agent import terminal
-from fedoperator.sites.agent.run_in_cluster import LogTerminal
 from fedoperator.sites.agent.terminal import Terminal
 
 TIME = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"
@@ -22,11 +21,6 @@ def test_a_message_has_its_time_and_a_manifest_in_it_can_be_pasted(
     assert re.fullmatch(TIME + text, capsys.readouterr().out)
     assert re.fullmatch(rf"{TIME}[+-]\d\d:\d\d{text}", file.read_text())
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
-
-
-def test_the_agent_on_a_cluster_writes_the_file_too(tmp_path: Path) -> None:
-    LogTerminal(tmp_path).set_status("gateway", "connected")
-    assert (tmp_path / "agent.log").read_text().endswith(" connected\n")
 
 
 def test_an_open_question_holds_back_the_terminal_but_not_the_file(

@@ -9,8 +9,6 @@ from pathlib import Path
 from fedoperator.common import escape
 from fedoperator.sites.records.storage import LOG_FILE
 
-"""The file in the agent's folder with its latest messages; `agent.log.1` has those before."""
-
 LOG_LIMIT = 2**20
 """Size in bytes at which the log file is rotated."""
 
