@@ -8,6 +8,7 @@ import asyncio
 import math
 import time
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 
 from aiohttp import web
 
@@ -30,29 +31,20 @@ MAX_API_SILENCE = 30.0
 """Tolerated seconds without a response; leader election sends a request every 2 s."""
 
 
+@dataclass(kw_only=True)
 class Health:
     """Inspects the operator's other components for the liveness and readiness probes."""
 
-    def __init__(
-        self,
-        *,
-        queue: WorkQueue,
-        leader: LeaderElector,
-        watch: TrainingInformer,
-        rbac: RbacCheck,
-        api: ApiSession,
-        metrics: OperatorMetrics,
-    ) -> None:
-        self._queue = queue
-        self._leader = leader
-        self._watch = watch
-        self._rbac = rbac
-        self._api = api
-        self._metrics = metrics
-        self._ticked_at = time.monotonic()
-        self._lag = 0.0
-        self.startup_problem = ""
-        """What the operator is waiting for during startup; empty afterward."""
+    queue: WorkQueue
+    leader: LeaderElector
+    watch: TrainingInformer
+    rbac: RbacCheck
+    api: ApiSession
+    metrics: OperatorMetrics
+    startup_problem: str = ""
+    """What the operator is waiting for during startup; empty afterward."""
+    _ticked_at: float = field(default_factory=time.monotonic)
+    _lag: float = 0.0
 
     @property
     def lag(self) -> float:
@@ -72,22 +64,22 @@ class Health:
         if self.lag > MAX_LOOP_LAG:
             yield f"the event loop is {self.lag:.1f} s late"
         # A long queue is no fault: behind a slow API server, a restart would only requeue it.
-        if self._queue.stalled_for() > MAX_QUEUE_STALL:
-            idle = f"{self._queue.stalled_for():.0f} s"
+        if self.queue.stalled_for() > MAX_QUEUE_STALL:
+            idle = f"{self.queue.stalled_for():.0f} s"
             yield f"no reconciliation has ended for {idle}, although trainings are due"
-        if not (self._leader.is_leader or self._leader.is_candidate or self.startup_problem):
+        if not (self.leader.is_leader or self.leader.is_candidate or self.startup_problem):
             yield "this process neither holds the lease nor tries to get it"
-        if stale := self._watch.find_stale_watch():
+        if stale := self.watch.find_stale_watch():
             yield stale
 
     def readiness_failures(self) -> Iterator[str]:
         """Yield a message for each reason why the operator could not reconcile right now."""
         if self.startup_problem:
             yield self.startup_problem
-        elif not self._watch.started:
+        elif not self.watch.started:
             yield "the watches have not started yet"
-        yield from self._rbac.failures()
-        silence = time.monotonic() - self._api.last_response_at
+        yield from self.rbac.failures()
+        silence = time.monotonic() - self.api.last_response_at
         if math.isinf(silence):
             yield "the API server has not answered yet"
         elif silence > MAX_API_SILENCE:
@@ -95,5 +87,5 @@ class Health:
 
     def build_app(self) -> web.Application:
         return probes.build_app(
-            self._metrics.scrape, self.liveness_failures, self.readiness_failures
+            self.metrics.scrape, self.liveness_failures, self.readiness_failures
         )

@@ -6,6 +6,7 @@ A task or a result is recorded before the agent acts, and it waits for as long a
 import contextlib
 import json
 from collections.abc import Callable, Container, Iterator
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
 from fedoperator.api.consent import DEFAULT_LEDGER, ConsentSpec
@@ -39,31 +40,25 @@ class NotRecorded(OSError):
         return Problem(reason="SiteDiskFailed", message=str(self))
 
 
+@dataclass
 class AuditRecorder:
     """Appends to the audit log in `folder`, and keeps its last digest in a consent's status.
 
     `renew_token` draws the token by which the gateway hears of a decision; see `restores`.
     """
 
-    def __init__(
-        self,
-        folder: RunDir,
-        consents: ConsentStore,
-        show: Callable[[str], None],
-        renew_token: Callable[[], Problem | None],
-    ) -> None:
-        self._root = folder.root
-        self._consents = consents
-        self._show = show
-        self._renew_token = renew_token
-        self._drawn_for: dict[str, Entry] = {}
-        self._decisions: dict[str, Entry] | None = None
-        self._compared: dict[str, ConsentSpec | None] = {}
-        self._rosters: set[str] = set()
-        self._saved = log.START
-        self._mismatches: set[str] = set()
-        self._unused: dict[str, Entry] = {}
-        self._error = ""
+    folder: RunDir
+    consents: ConsentStore
+    show: Callable[[str], None]
+    renew_token: Callable[[], Problem | None]
+    _drawn_for: dict[str, Entry] = field(default_factory=dict)
+    _decisions: dict[str, Entry] | None = None
+    _compared: dict[str, ConsentSpec | None] = field(default_factory=dict)
+    _rosters: set[str] = field(default_factory=set)
+    _saved: Mark = log.START
+    _mismatches: set[str] = field(default_factory=set)
+    _unused: dict[str, Entry] = field(default_factory=dict)
+    _error: str = ""
 
     def poll(self, offered: Container[str]) -> None:
         """Record what the owner has changed, and update `status.log`. Raises ClusterError."""
@@ -97,7 +92,7 @@ class AuditRecorder:
         must then stay at the site. Raises ClusterError."""
         try:
             self._record_once(offer, consent, describe_result(offer, output))
-            self._consents.count_upload(offer, output.size, datetime.now(UTC))
+            self.consents.count_upload(offer, output.size, datetime.now(UTC))
         except NotRecorded as error:
             return error.problem
         except (UsageError, OSError) as error:
@@ -119,7 +114,7 @@ class AuditRecorder:
 
     def record_changes(self) -> list[Consent]:
         """Like `record_decisions`, but returns the valid consents, and raises OSError."""
-        consents = self._consents.read_all()
+        consents = self.consents.read_all()
         for name in sorted(consents.keys() | self._load_decisions().keys()):
             self._record_decision(name, consents.get(name, Consent(name=name)))
         return [consent for consent in consents.values() if consent is not None]
@@ -127,7 +122,7 @@ class AuditRecorder:
     def _show_error(self, error: OSError) -> None:
         if str(error) != self._error:
             what = "" if isinstance(error, NotRecorded) else "status.log cannot be written: "
-            self._show(escape.line(f"{what}{error}; retrying"))
+            self.show(escape.line(f"{what}{error}; retrying"))
         self._error = str(error)
 
     def _record_once(self, offer: Offer, consent: Consent, entry: Entry) -> None:
@@ -156,7 +151,7 @@ class AuditRecorder:
     def _draw_token(self, name: str, entry: Entry) -> None:
         """This comes before the entry, so that a crash cannot leave that without a token."""
         if self._drawn_for.get(name) != entry:  # or else only the log has failed the last time
-            if (problem := self._renew_token()) is not None:
+            if (problem := self.renew_token()) is not None:
                 raise NotRecorded(problem.message)
             self._drawn_for[name] = entry
 
@@ -164,7 +159,9 @@ class AuditRecorder:
         if self._decisions is None:
             with self._explain_errors():
                 events = (*decisions.EVENTS, decisions.ROSTER)
-                entries = [one for one in log.read_entries(self._root) if one["event"] in events]
+                entries = [
+                    one for one in log.read_entries(self.folder.root) if one["event"] in events
+                ]
             self._decisions = decisions.find_latest(entries)
             self._rosters = {str(one["fingerprint"]) for one in entries if "fingerprint" in one}
             self._compared = {}
@@ -173,14 +170,14 @@ class AuditRecorder:
     def _save_mark(self, consents: list[Consent]) -> None:
         """Store the last entry's digest in the consent that it is about, or else in another."""
         with self._explain_errors():
-            last = next(log.read_backwards(self._root), None)
+            last = next(log.read_backwards(self.folder.root), None)
         if last is None or last[0] == self._saved or not consents:
             return
         mark, name = last[0], decisions.name_consent(last[1])
         consent = next((one for one in consents if one.name == name), consents[0])
         if consent.status.log != str(mark):
             mark = self._record_mismatch(consent) or mark
-            self._consents.update_status(consent.name, log=str(mark))
+            self.consents.update_status(consent.name, log=str(mark))
         self._saved = mark
 
     def _record_mismatch(self, consent: Consent) -> Mark | None:
@@ -189,12 +186,12 @@ class AuditRecorder:
         if old is None or old in self._mismatches:
             return None
         with self._explain_errors(), contextlib.suppress(ValueError):
-            if log.has_entry(self._root, log.parse_mark(old)):
+            if log.has_entry(self.folder.root, log.parse_mark(old)):
                 return None
         training, _, participant = consent.name.partition(".")
         about = {"training": training, "participant": participant}
         mark = self._append({"event": log.MISMATCH, **about, "expected": old})
-        self._show("the audit log was changed or replaced; run `fedtrain site log --verify`")
+        self.show("the audit log was changed or replaced; run `fedtrain site log --verify`")
         self._mismatches.add(old)
         self._decisions = None  # the log may have lost them
         return mark
@@ -202,14 +199,14 @@ class AuditRecorder:
     def _append(self, entry: Entry) -> Mark:
         fields = dict(entry)
         with self._explain_errors():
-            return log.append(self._root, fields.pop("event"), fields)
+            return log.append(self.folder.root, fields.pop("event"), fields)
 
     @contextlib.contextmanager
     def _explain_errors(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
-            path, why = self._root / log.FOLDER / log.LOG_FILE, error.strerror or error
+            path, why = self.folder.root / log.FOLDER / log.LOG_FILE, error.strerror or error
             raise NotRecorded(
                 f"the audit log {path} cannot be written ({why}), and nothing starts or leaves "
                 "without it; free some space, or correct its permissions"

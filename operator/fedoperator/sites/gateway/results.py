@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 
 from aiohttp import web
 
@@ -12,16 +13,12 @@ from fedoperator.sites.gateway.model_files import ModelFiles
 from fedoperator.sites.gateway.notice_board import NoticeBoard
 
 
+@dataclass(frozen=True, slots=True)
 class ResultHandlers:
     """Handles the requests under /v1/trainings. `on_report` gets each valid report of a site."""
 
-    def __init__(
-        self,
-        board: NoticeBoard,
-        on_report: Callable[[str, TrainingNotice, ResultReport], Awaitable[None]],
-    ) -> None:
-        self._board = board
-        self._on_report = on_report
+    board: NoticeBoard
+    on_report: Callable[[str, TrainingNotice, ResultReport], Awaitable[None]]
 
     async def send_file(self, request: web.Request, site: str) -> web.StreamResponse:
         """Send a file of the final model, or the bytes in `Range`."""
@@ -39,13 +36,13 @@ class ResultHandlers:
         if report.digest != notice.result.digest:
             message = f"digest: the final model has {notice.result.digest}"
             raise RequestError(400, "ReportInvalid", message)
-        await self._on_report(site, notice, report)
+        await self.on_report(site, notice, report)
         return web.Response(status=204)
 
     async def find(self, request: web.Request, site: str) -> tuple[TrainingNotice, ModelFiles]:
         """Raises the same RequestError for a training that is unknown, or another site's."""
         uid = request.match_info["uid"]
-        found = await asyncio.to_thread(self._board.find_result, site, uid)
+        found = await asyncio.to_thread(self.board.find_result, site, uid)
         if found is None:
             message = f"training {uid[:200]!r} has no final model for this site"
             raise RequestError(410, "ResultNotOffered", message)

@@ -5,6 +5,7 @@ import contextlib
 import logging
 import re
 from collections.abc import AsyncIterator
+from dataclasses import dataclass
 from pathlib import Path
 
 from aiohttp import web
@@ -28,16 +29,14 @@ EXCHANGE_FULL, EXCHANGE_FAILED = "ExchangeFull", "ExchangeFailed"
 _log = logging.getLogger(__name__)
 
 
+@dataclass(frozen=True, slots=True)
 class TransferHandlers:
     """Handles downloads from, and uploads to, the exchange volume."""
 
-    def __init__(
-        self, store: TaskStore, exchange: Path, base_models: BaseModels, notices: NoticeBoard
-    ) -> None:
-        self._notices = notices
-        self._store = store
-        self._exchange = exchange
-        self._base_models = base_models
+    store: TaskStore
+    exchange: Path
+    base_models: BaseModels
+    notices: NoticeBoard
 
     async def send_model_file(self, request: web.Request, site: str) -> web.StreamResponse:
         """Send a file of the task's global model, or the bytes in `Range`."""
@@ -54,8 +53,8 @@ class TransferHandlers:
     async def send_base_file(self, request: web.Request, site: str) -> web.StreamResponse:
         """Send a file of the base model that a task or a request names, or the bytes in `Range`."""
         name, file = request.match_info["id"], request.match_info["file"]
-        offer = self._notices.find_request(site, name) or self._find_reader(site, name).offer
-        files = await asyncio.to_thread(self._base_models.find_files, offer)
+        offer = self.notices.find_request(site, name) or self._find_reader(site, name).offer
+        files = await asyncio.to_thread(self.base_models.find_files, offer)
         if file not in files:
             raise RequestError(404, "FileUnknown", f"the base model has no file {file[:200]!r}")
         return web.FileResponse(files[file])
@@ -90,25 +89,25 @@ class TransferHandlers:
 
     def _find_reader(self, site: str, offer_id: str) -> SiteTask:
         """The task or probe for which a site downloads a model. Raises RequestError."""
-        is_task = offer_id in self._store.tasks_by_site().get(site, {})
-        probe = None if is_task else self._notices.find_probe(site, offer_id)
-        return SiteTask(site=site, offer=probe) if probe else get_task(self._store, site, offer_id)
+        is_task = offer_id in self.store.tasks_by_site().get(site, {})
+        probe = None if is_task else self.notices.find_probe(site, offer_id)
+        return SiteTask(site=site, offer=probe) if probe else get_task(self.store, site, offer_id)
 
     async def _find_model(self, task: SiteTask) -> ModelFiles:
         try:
-            return await asyncio.to_thread(find_model, task.offer.task, self._exchange)
+            return await asyncio.to_thread(find_model, task.offer.task, self.exchange)
         except FileNotFoundError as error:  # the aggregator deletes models of old rounds
-            if await asyncio.to_thread(may_reappear, task.offer.task, self._exchange):
+            if await asyncio.to_thread(may_reappear, task.offer.task, self.exchange):
                 message = "the gateway cannot see the task's model on its volume"
                 raise RequestError(503, EXCHANGE_FAILED, message) from error
             raise withdrawn_error(task.offer.id) from error
 
     def _find_output(self, request: web.Request, site: str) -> tuple[SiteTask, StagedOutput]:
-        task = get_task(self._store, site, request.match_info["id"])
+        task = get_task(self.store, site, request.match_info["id"])
         if task.progress.state == "Failed":
             raise withdrawn_error(task.offer.id)
         spec = task.offer.task
-        root = self._exchange / contract.training_folder(spec.training, spec.uid)
+        root = self.exchange / contract.training_folder(spec.training, spec.uid)
         return task, StagedOutput(root, task.offer)
 
     async def _report_success(
@@ -119,7 +118,7 @@ class TransferHandlers:
         result = result_parsing.trim_result(
             role, await asyncio.to_thread(output.read_result, receipt)
         )
-        await update_progress(self._store, task, Progress(state="Succeeded", result=result))
+        await update_progress(self.store, task, Progress(state="Succeeded", result=result))
         return web.json_response({"receipt": receipt})
 
     @contextlib.asynccontextmanager
@@ -138,12 +137,12 @@ class TransferHandlers:
             _log.exception("%s: cannot write the output to the exchange volume", task.offer.id)
             reason = EXCHANGE_FULL if contract.is_disk_full(error) else EXCHANGE_FAILED
             message = f"the coordinator's exchange cannot be written: {error.strerror}"
-            current = get_task(self._store, task.site, task.offer.id)
-            await update_progress(self._store, task, current.progress.with_hold(reason, message))
+            current = get_task(self.store, task.site, task.offer.id)
+            await update_progress(self.store, task, current.progress.with_hold(reason, message))
             raise RequestError(507 if reason == EXCHANGE_FULL else 503, reason, message) from error
-        current = get_task(self._store, task.site, task.offer.id)
+        current = get_task(self.store, task.site, task.offer.id)
         if current.progress.reason in (EXCHANGE_FULL, EXCHANGE_FAILED):
-            await update_progress(self._store, current, current.progress.without_hold())
+            await update_progress(self.store, current, current.progress.without_hold())
 
 
 def _parse_chunk(request: web.Request) -> tuple[Chunk, str]:

@@ -2,6 +2,7 @@
 
 import functools
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.status import TrainingStatus
@@ -20,45 +21,38 @@ FormatEnd = Callable[[Training, FederatedRound | None], str]
 """Returns the closing lines of a training that has succeeded, given the round of its result."""
 
 
+@dataclass(slots=True)
 class ProgressPrinter:
     """Prints a training's changes. `get_round` looks up a FederatedRound by its number,
     `print_sites` returns the sites, `format_end` the closing lines, and `list_rounds` all rounds.
     """
 
-    def __init__(
-        self,
-        output: Console,
-        get_round: Callable[[Training, int], FederatedRound | None],
-        print_sites: Callable[[Training], Sequence[SiteView]] = lambda _: (),
-        format_end: FormatEnd = lambda training, rnd: console.format_result(training, None, rnd),
-        list_rounds: Callable[[Training], Sequence[FederatedRound]] = lambda _: (),
-    ) -> None:
-        self._list_rounds = list_rounds
-        self._format_end = format_end
-        self._print_sites = print_sites
-        self._console = output
-        self._get_round = get_round
-        self._last: Training | None = None
-        self._next_round = 0
+    output: Console
+    get_round: Callable[[Training, int], FederatedRound | None]
+    print_sites: Callable[[Training], Sequence[SiteView]] = lambda _: ()
+    format_end: FormatEnd = lambda training, rnd: console.format_result(training, None, rnd)
+    list_rounds: Callable[[Training], Sequence[FederatedRound]] = lambda _: ()
+    _last: Training | None = None
+    _next_round: int = 0
 
     def update(self, training: Training, *, is_active: bool = True) -> int | None:
         """Print what changed since the last call. Returns the exit code once the training ends.
         `is_active` says whether an operator or a `fedtrain run` works on it."""
         status = training.status
-        get_round = functools.cache(lambda number: self._get_round(training, number))
+        get_round = functools.cache(lambda number: self.get_round(training, number))
         if self._last is None:
             self._next_round = max(1, status.round - _MAX_EARLIER_ROUNDS)
-            self._console.info(f"{training.name}: {status.phase}, {status.progress or '0 rounds'}")
+            self.output.info(f"{training.name}: {status.phase}, {status.progress or '0 rounds'}")
         elif self._last.uid != training.uid:
-            self._console.info(f"{training.name} was deleted and recreated")
+            self.output.info(f"{training.name} was deleted and recreated")
             self._next_round = 1
-        sites = self._print_sites(training)
+        sites = self.print_sites(training)
         printed = self._print_rounds(training, get_round)
         if self._last is None:  # rounds that get no line may have warnings too
-            printed = self._list_rounds(training) or printed
+            printed = self.list_rounds(training) or printed
         elif status.round <= 2 or status.terminal:  # round 0 is evaluated, but gets no line
             printed = [*filter(None, [get_round(0)]), *printed]
-        self._console.print_warnings(training, printed)
+        self.output.print_warnings(training, printed)
         if self._last is None or _change_key(self._last.status) != _change_key(status):
             self._print_phase(training, first=self._last is None)
         self._last = training
@@ -66,7 +60,7 @@ class ProgressPrinter:
         is_only_round = self._next_round >= status.round > 1 and status.phase == "Training"
         numbers = range(max(0, status.round - (not is_only_round)), status.round + 1)
         records = [] if status.terminal else list(filter(None, map(get_round, numbers)))
-        self._console.refresh(training, records, sites, is_active=is_active)
+        self.output.refresh(training, records, sites, is_active=is_active)
         return {"Succeeded": 0, "Failed": 1}.get(status.phase)
 
     def _print_rounds(
@@ -79,7 +73,7 @@ class ProgressPrinter:
             if record is not None and not console.is_round_complete(record):
                 break
             if record is not None:  # the operator keeps only spec.history FederatedRounds
-                self._console.info(console.format_round(record, training.spec))
+                self.output.info(console.format_round(record, training.spec))
                 printed.append(record)
             self._next_round += 1
         return printed
@@ -87,17 +81,17 @@ class ProgressPrinter:
     def _print_phase(self, training: Training, *, first: bool) -> None:
         status = training.status
         if status.terminal:
-            self._console.close()
+            self.output.close()
         if status.phase in ("Blocked", "Failed"):
-            self._console.warn(f"{status.phase}: {status.reason}: {status.message}")
+            self.output.warn(f"{status.phase}: {status.reason}: {status.message}")
         elif status.phase == "Succeeded":
             result = find_result(training)
-            record = self._get_round(training, result.round) if result else None
-            self._console.print_result(self._format_end(training, record))
+            record = self.get_round(training, result.round) if result else None
+            self.output.print_result(self.format_end(training, record))
         elif status.phase == "Suspended":
-            self._console.info(f"Suspended: {status.message}")
+            self.output.info(f"Suspended: {status.message}")
         elif not first:
-            self._console.info(f"{status.phase}, round {status.round}/{training.spec.rounds}")
+            self.output.info(f"{status.phase}, round {status.round}/{training.spec.rounds}")
 
 
 def _change_key(status: TrainingStatus) -> tuple[str, str] | None:
