@@ -86,7 +86,7 @@ class ClusterSite(Site):
         server = self.server
         if server.list(server.resource_path(PLURAL)):
             return True
-        return server.read(server.core_path("persistentvolumeclaims", CLAIM)) is not None
+        return server.read_claim(CLAIM) is not None
 
     def read_identity(self, consent: Consent) -> tuple[bytes, bytes]:
         name = _name_secret(consent)

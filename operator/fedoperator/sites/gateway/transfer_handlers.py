@@ -44,11 +44,9 @@ class TransferHandlers:
         model, file = await self._find_model(task), request.match_info["file"]
         if file not in model.sizes:
             raise RequestError(404, "FileUnknown", f"{file[:200]!r} is not part of this model")
-        if file == MANIFEST_FILE:
-            return web.Response(body=model.manifest, content_type="application/json")
-        if not await asyncio.to_thread((model.folder / file).is_file):
+        if file != MANIFEST_FILE and not await asyncio.to_thread((model.folder / file).is_file):
             raise withdrawn_error(task.offer.id)  # the aggregator deletes the models of old rounds
-        return web.FileResponse(model.folder / file)
+        return model.send(file)
 
     async def send_base_file(self, request: web.Request, site: str) -> web.StreamResponse:
         """Send a file of the base model that a task or a request names, or the bytes in `Range`."""

@@ -2,13 +2,12 @@
 
 import argparse
 import os
-import re
 from pathlib import Path
 from typing import Any
 
 from fedoperator.api.base import NAME_PATTERN
 from fedoperator.api.consent import DEFAULT_LEDGER
-from fedoperator.cli import site_flags
+from fedoperator.cli import parsing, site_flags
 from fedoperator.common.errors import UsageError
 from fedoperator.owner.ledger import ledger_check
 from fedoperator.sites.records import account
@@ -31,7 +30,7 @@ def add_arguments(parser: argparse.ArgumentParser, name: str, **how: Any) -> Non
     parser.add_argument(
         "--ledger",
         metavar="NAME",
-        type=_parse_name,
+        type=parsing.match_pattern(NAME_PATTERN, "the name of a ledger"),
         help="a site's ledger for a separate group of people (default: the one named default)",
     )
 
@@ -83,9 +82,3 @@ def _check_name(options: argparse.Namespace, given: Path, found: str | None) -> 
     if options.ledger not in (None, found):
         remedy = "omit --ledger, or name the agent's directory with --out"
         raise UsageError(f"{given} is not a site's ledger named {options.ledger}; {remedy}")
-
-
-def _parse_name(text: str) -> str:
-    if not re.fullmatch(NAME_PATTERN, text):
-        raise argparse.ArgumentTypeError(f"{text!r} is not the name of a ledger")
-    return text
