@@ -258,10 +258,8 @@ class _Step:
         activation = 6 if family.is_gated else 14 if family.layout == "gpt2" else 2
         dropout = 0 if family.is_gated else 2 * model.hidden
         if family.is_t5:  # It has dropout inside its MLP too, and Flan's gate has GPT-2's GELU.
-            activation, dropout = (
-                1 + (14 + 4 + 2 if family.is_gated else 2),
-                family.norms * model.hidden,
-            )
+            activation = 1 + (14 + 4 + 2 if family.is_gated else 2)
+            dropout = family.norms * model.hidden
         # Experts compute in the dtype of their weights, and save their input only if trained.
         experts, learns = model.experts, self.is_full or self.adapts_experts
         routed = (3 + learns) * experts.inner + (1 + learns) * model.hidden

@@ -65,10 +65,8 @@ def _follow_claim(
 ) -> None:
     """Link the scratch to the --claim folder of an earlier run, because spending in a copy would
     escape the limit there. Raises UsageError, LedgerError and OSError."""
-    link, path = (
-        next(filter(file_status.is_symlink, used), None),
-        machine.folder.scratch(party.name),
-    )
+    link = next(filter(file_status.is_symlink, used), None)
+    path = machine.folder.scratch(party.name)
     if link is None or (training.status.started_at is not None and file_status.exists(path)):
         return
     claim = link.resolve(strict=True)

@@ -93,10 +93,8 @@ def build_pod(
     pod = temporary_pod.build_pod(f"{CLAIM}-read", image, [mount], settings)
     holders = agents
     if mount != _MOUNT:
-        claim, holders = (
-            server.read_claim(mount.claim) or claim,
-            server.list(server.core_path("pods")),
-        )
+        claim = server.read_claim(mount.claim) or claim
+        holders = server.list(server.core_path("pods"))
     temporary_pod.join_holders(pod, [claim], holders, ("Pending", "Running"))
     return pod
 

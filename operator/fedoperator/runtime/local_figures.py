@@ -74,10 +74,8 @@ def read_scratch(
     """The figures after the round `last`, given where each participant's scratch folder is."""
     assert training.status.global_model is not None, "there is a model to measure"
     epsilons = {} if last is None else last.epsilons
-    name, number = (
-        contract.training_folder(training.name, training.uid),
-        training.status.global_model.round,
-    )
+    name = contract.training_folder(training.name, training.uid)
+    number = training.status.global_model.round
     homes = {
         one.name: find_scratch(one.name) / name / one.name for one in training.spec.participants
     }

@@ -74,10 +74,8 @@ def format_status(offer_id: str, state: TaskState, step: NextStep, flags: str) -
         return ""
     if workload.state is WorkloadState.READY:
         return f"{title} {_ACTIVITIES[offer.task.role]}"
-    problem, verb = (
-        state.problem or workload.problem,
-        "failed" if workload.finished else "is waiting",
-    )
+    problem = state.problem or workload.problem
+    verb = "failed" if workload.finished else "is waiting"
     return f"{title} {verb}: {reason_at_site(problem.reason)}: {problem.message}" if problem else ""
 
 

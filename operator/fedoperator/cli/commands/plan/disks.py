@@ -80,10 +80,8 @@ def _needs_shared_volume(wanted: View, layout: Layout) -> bool:
 
 
 def _check_exchange(wanted: View, layout: Layout) -> Iterator[str]:
-    existing, provisioner = (
-        layout.claims.get(wanted["metadata"]["name"]),
-        layout.get_provisioner(wanted),
-    )
+    existing = layout.claims.get(wanted["metadata"]["name"])
+    provisioner = layout.get_provisioner(wanted)
     if existing is not None and (problem := claims.compare(existing, wanted)):
         yield problem.message
     makes_disks = _DISKS.search(provisioner) and not _FILE_SERVICES.search(provisioner)

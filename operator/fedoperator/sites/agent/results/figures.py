@@ -205,10 +205,8 @@ def _parse(text: str, task: ParticipantTask) -> _Line | None:
             return None
         if "error" in document:
             return _Line({}, {}, has_failed=True)
-        metrics, before = (
-            _keep_finite(document["metrics"]),
-            _keep_finite(document.get("before", {})),
-        )
+        metrics = _keep_finite(document["metrics"])
+        before = _keep_finite(document.get("before", {}))
     except ValueError, KeyError, TypeError, AttributeError, RecursionError:
         return None
     return _Line(metrics, before, has_failed=False, samples=document.get("samples"))
