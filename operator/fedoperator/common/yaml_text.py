@@ -168,17 +168,14 @@ def find_line(text: str, field: str) -> int:
 
 def replace_field(text: str, field: str, value: Any) -> str:
     """Set a top-level field in a valid single-document text, as `replace_documents` does."""
-    (document,) = old = load_documents(text)
-    return _rewrite(text, old, [{**document, field: value}])
+    (document,) = load_documents(text)
+    return replace_documents(text, [{**document, field: value}])
 
 
 def replace_documents(text: str, wanted: list[Any]) -> str:
     """Change the documents of a valid text, and append further ones. Fields that stay the same keep
     their comments and layout, unless their parent is in flow style."""
-    return _rewrite(text, load_documents(text), wanted)
-
-
-def _rewrite(text: str, old: list[Any], wanted: list[Any]) -> str:
+    old = load_documents(text)
     text = _replace_tabs(text).removesuffix("\n") + "\n"
     roots = [root for root in yaml.compose_all(text, _Loader) if root.tag != _NULL]
     edits = [e for one in zip(roots, old, wanted, strict=False) for e in _list_edits(text, *one)]

@@ -8,6 +8,7 @@ import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from fedoperator.common.formatting import join_names
 from fedoperator.kube import errors
 from fedoperator.kube.api_session import ApiSession
 
@@ -104,9 +105,7 @@ def missing_permissions(
             verb for verb in verbs.split() if not _is_allowed(rules, group, resource, verb, name)
         ]
         if lacking:
-            *others, last = lacking
-            listed = f"{', '.join(others)} and {last}" if others else last
-            yield f"{listed} {resource}{group and f'.{group}'}"
+            yield f"{join_names(lacking, len(lacking))} {resource}{group and f'.{group}'}"
 
 
 def _is_allowed(rules: Any, group: str, resource: str, verb: str, name: str | None) -> bool:
