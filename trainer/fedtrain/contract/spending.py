@@ -4,6 +4,7 @@ A manifest says so for its own training. A model that continues others through s
 the same facts about them in schema.json, which every release copies from round to round.
 """
 
+import contextlib
 import json
 import re
 import sys
@@ -15,6 +16,7 @@ from fedtrain.contract.history import TrainingRecord, parse_budget
 from fedtrain.contract.paths import MANIFEST_FILE
 
 _SCHEMA_KEY = "spending_v1"
+_MISSING = (FileNotFoundError, NotADirectoryError)
 _WORD = re.compile(r"[0-9a-zA-Z][-.0-9a-zA-Z]{0,252}")
 
 
@@ -61,12 +63,22 @@ def read_spending(schema_text: str) -> list[PrivateTraining]:
 
 
 def find_last_model(global_folder: Path) -> Path | None:
-    """The folder of the newest model in a training's folder `global`."""
-    numbered = {}
-    for folder in (file.parent for file in global_folder.glob(f"*/*/{MANIFEST_FILE}")):
-        if folder.parent.name.isdecimal() and folder.name.isdecimal():
-            numbered[int(folder.parent.name), int(folder.name)] = folder
-    return numbered[max(numbered)] if numbered else None
+    """The folder of the newest model in a training's folder `global`. Raises OSError."""
+    for round_folder in _list_newest_first(global_folder):
+        for attempt in _list_newest_first(round_folder):
+            with contextlib.suppress(*_MISSING):
+                (attempt / MANIFEST_FILE).stat()
+                return attempt
+    return None
+
+
+def _list_newest_first(folder: Path) -> list[Path]:
+    """Unlike a glob, it does not take a folder that cannot be listed for an empty one."""
+    try:
+        numbered = [path for path in folder.iterdir() if path.name.isdecimal()]
+    except _MISSING:
+        return []
+    return sorted(numbered, key=lambda path: int(path.name), reverse=True)
 
 
 def read_accepted(model: Path) -> Mapping[str, Sequence[int]]:
