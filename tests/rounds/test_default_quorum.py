@@ -152,3 +152,16 @@ def test_the_initial_model_moves_on_only_from_a_site_that_can_be_spared(
     sites = [{"name": f"site-{n}", "site": f"site-{n}"} for n in range(members)]
     spec = TrainingSpec.model_validate(a_spec(sites, rounds=rounds, quorum={"deadline": "1h"}))
     assert initial_model.takes_turns(spec) is moves
+
+
+@pytest.mark.parametrize("joining", [[], [{"name": "newcomer"}]], ids=["removed", "swapped"])
+@pytest.mark.parametrize("is_suspended", [False, True])
+def test_a_member_that_is_removed_on_purpose_is_no_failure(joining, is_suspended) -> None:
+    cluster = a_cluster(3, rounds=3, **DEFAULT).in_round(2)
+    cluster.edit_spec(suspend=is_suspended).settle()
+    cluster.edit_spec(participants=[*list_members(cluster)[1:], *joining], suspend=False).settle()
+    assert cluster.training.status.phase == "Training"
+    status = cluster.run_to_end().training.status
+    assert (status.phase, status.lost_updates) == ("Succeeded", None)
+    assert count_accepted(cluster, 2) == 2 + len(joining)
+    assert "QuorumMissed" not in {event.reason for event in cluster.events}

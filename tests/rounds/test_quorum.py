@@ -263,7 +263,7 @@ def test_more_participants_and_a_higher_quorum_in_one_edit_do_not_end_a_training
 def test_who_is_replaced_by_another_does_not_end_a_training():
     cluster = a_cluster(2, quorum={"minimum": 2, "onMiss": "Fail"}).in_round(1)
     cluster.edit_spec(participants=[{"name": "north"}, {"name": "new-south"}]).settle()
-    assert cluster.training.status.phase == "Blocked"
+    assert cluster.training.status.phase == "Training"
     assert cluster.run_to_end().training.status.phase == "Succeeded"
 
 

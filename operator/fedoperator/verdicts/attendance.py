@@ -66,8 +66,9 @@ class Absence:
 
 def list_absences(spec: TrainingSpec, rnd: FederatedRound) -> list[Absence]:
     """Those who have lost their task, and those whom the round would have invited but for their
-    quarantine or their spent budget. An abandoned round is nobody's absence."""
-    lost = (p for p in rnd.status.participants if p.is_lost and p.reason != "RoundAbandoned")
+    quarantine or their spent budget. An abandoned round or a removal is nobody's absence."""
+    excused = ("RoundAbandoned", reasons.REMOVED)
+    lost = (p for p in rnd.status.participants if p.is_lost and p.reason not in excused)
     found = [judge_task(rnd, task) for task in lost]
     number, excluded, spent = rnd.spec.round, rnd.excluded, set(rnd.spec.spent)
     for name in _list_sampled(spec, rnd, {*excluded, *spent}):

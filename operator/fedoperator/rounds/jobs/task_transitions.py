@@ -3,6 +3,7 @@
 from datetime import datetime
 from functools import partial
 
+from fedoperator.api import reasons
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.rounds.attempts import retry
@@ -17,9 +18,10 @@ def advance_task(context: Context, role: Role, task: TaskStatus) -> TaskStatus:
     """Drop, suspend, resume or retry a task after an edit of the spec or after its back-off."""
     spec = context.spec
     if task.is_open and role.traits.trains and spec.party(task.name) is None:
-        return task.with_state("Dropped", "Removed", "removed from the spec")
+        return task.with_state("Dropped", reasons.REMOVED, "removed from the spec")
     if task.is_open and role is Role.EVALUATE and task.name not in spec.evaluator_names:
-        return task.with_state("Dropped", "Removed", "no longer an evaluator in spec.evaluation")
+        message = "no longer an evaluator in spec.evaluation"
+        return task.with_state("Dropped", reasons.REMOVED, message)
     if spec.suspend:
         return _suspend_task(role, task, context.now, has_hub=context.has_hub)
     if role is Role.INIT and gpu_failures.has_given_up(spec, task):
