@@ -155,3 +155,22 @@ def test_an_unusable_out_is_refused_at_once(tmp_path, monkeypatch, capsys, words
     (tmp_path / "link.csv").symlink_to(a_table(tmp_path, [["text"], ["x"]]))
     assert main(["predict", "model", *words.split()]) == 1
     assert cause in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+def test_a_cell_keeps_its_line_break_in_a_file_and_on_standard_output(tmp_path, end):
+    source = a_table(tmp_path, [["text", "note"], [f"a{end}b", f"c{end}=1"]])
+    expected = [{"text": f"a{end}b", "note": f"c{end}'=1", "prediction": "a"}]
+    assert read(write(source, tmp_path / "a.csv")) == expected
+    printed = write(source, io.StringIO(newline="")).getvalue()
+    assert list(csv.DictReader(io.StringIO(printed, newline=""))) == expected
+
+
+def test_no_cell_moves_the_cursor_of_a_terminal(tmp_path):
+    class Terminal(io.StringIO):
+        def isatty(self):
+            return True
+
+    source = a_table(tmp_path, [["text"], ["a\rb\r\nc"]])
+    printed = write(source, Terminal(newline=""), "\x1b[2J").getvalue()
+    assert printed == 'text,prediction\r\n"a\\rb\r\nc",\\x1b[2J\r\n'

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.record_types import (
     Location,
+    MultilineCell,
     Record,
     UnusableRecord,
     WholeRow,
@@ -96,6 +97,8 @@ def read_rows(
         if isinstance(cells, UnusableRecord):
             yield Record(location.at(number), cells)
             continue
+        if columns.whole_rows:  # They are written out again, so they keep their own line ends.
+            cells = [cell.written if isinstance(cell, MultilineCell) else cell for cell in cells]
         if not (filled := measure_width(cells)):
             if whole := keep_whole(cells):
                 yield Record(location.at(number), UnusableRecord("the row is empty"), whole=whole)

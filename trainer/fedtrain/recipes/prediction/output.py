@@ -29,6 +29,7 @@ _LEFT_OPEN = re.compile(r"""(?<![\w.)])["'\[{]|[-+*/^&=<>(:~]\s*\Z""")
 _DECIMALS = re.compile(r"\d*+(?:[eE][-+]?\d++)?+(?![\w,])")
 _STRING_OR_BREAK = re.compile(r'"(?:[^"\\]|\\.)*+"|[\r\n]\s*', re.DOTALL)
 _CONTROL = re.compile(r"[\x00-\x1f]")
+_MOVES_CURSOR = re.compile(r"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
 
 _Key = tuple[str, int]
 """A column's name, and how many columns before it have the same."""
@@ -172,6 +173,7 @@ def _runs_on_to_call(cells: Sequence[str], at: int) -> bool:
 class CsvWriter:
     def __init__(self, file: TextIO, layout: Layout, header: Sequence[str]) -> None:
         self._layout, self._writer = layout, csv.writer(file)
+        self._is_terminal = file.isatty()
         self.escaped = 0
         self._write_row(header)
 
@@ -184,6 +186,8 @@ class CsvWriter:
             for at, cell in enumerate(cells)
         ]
         self.escaped += sum(new != old for new, old in zip(safe, cells, strict=True))
+        if self._is_terminal:
+            safe = [_MOVES_CURSOR.sub(lambda found: ascii(found[0])[1:-1], cell) for cell in safe]
         self._writer.writerow(safe)
 
 
