@@ -93,3 +93,26 @@ def test_a_renamed_file_gives_nobody_a_fresh_ledger(init, private, flags):
     printed = init(renamed, *private[1:], "--from=first", *flags, "--out=second", code=1)
     assert "north no longer takes part" in printed
     assert not Path("second").exists()
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("people", [40, 300])
+def test_swapped_files_give_nobody_a_fresh_ledger(init, private, people):
+    export("north", range(people), about="south")
+    export("south", range(people), about="north")
+    printed = init(*private, "--from=first", "--ids=own", "--out=second", code=1)
+    assert "swapped" in printed
+    assert not Path("second").exists()
+
+
+def test_a_few_equal_records_are_no_swap(init, private):
+    rows = [
+        {
+            "Message": f"{'north' if n % 10 == 0 else 'south'} says {n}",
+            "Queue": "mx"[n % 2],
+            "who": n,
+        }
+        for n in range(40)
+    ]
+    write_table(rows, "south.csv")
+    init(*private, "--from=first", "--ids=own", "--out=second")

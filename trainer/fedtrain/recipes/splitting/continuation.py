@@ -3,8 +3,11 @@
 from collections.abc import Collection, Sequence
 
 from fedtrain.contract import normalize_label
-from fedtrain.recipes.splitting.discovery import UndeclaredError
+from fedtrain.recipes.splitting.discovery import SplitError, UndeclaredError
 from fedtrain.recipes.splitting.earlier import EarlierRecords
+
+_MOST_BY_CHANCE = 5
+"""How many records two participants may share, with both ID and text, by coincidence."""
 
 
 def check_labels(lost: Sequence[str], forget: Collection[str]) -> None:
@@ -19,7 +22,7 @@ def check_labels(lost: Sequence[str], forget: Collection[str]) -> None:
 
 
 def check_ids(earlier: EarlierRecords, members: Collection[str], *, are_own: bool) -> None:
-    """Raise UndeclaredError if a member may have people whom another one's ledger has charged.
+    """Raise SplitError if a member may have people whom another one's ledger has charged.
 
     Even if the members number their own people, a new one may be an old one with another name.
     """
@@ -36,3 +39,10 @@ def check_ids(earlier: EarlierRecords, members: Collection[str], *, are_own: boo
             f"--from: {member} has IDs on which {trainer} has spent its budget; add --ids own if "
             "each participant numbers its own people, or --ids shared to leave these records out"
         )
+    for (member, trainer), records in earlier.moved.items():
+        if len(records) > _MOST_BY_CHANCE:
+            raise SplitError(
+                f"--from: {member} has {len(records):,} records, with the same IDs, on which "
+                f"{trainer} has spent its budget; if the files were swapped, swap them back, and "
+                f"otherwise remove these people from {member}"
+            )

@@ -54,6 +54,7 @@ class EarlierRecords:
     Attributes:
         participants: Those that have trained.
         reused: The pairs of a participant and another one that has trained on one of its IDs.
+        moved: For such pairs, the records that only the other one has trained on, with the same ID.
     """
 
     def __init__(self) -> None:
@@ -61,12 +62,15 @@ class EarlierRecords:
         self._tested: dict[bytes, list[str]] = defaultdict(list)
         self.participants: set[str] = set()
         self.reused: dict[tuple[str, str], None] = {}
+        self.moved: dict[tuple[str, str], set[bytes]] = defaultdict(set)
+        self._homes: dict[bytes, str] = {}  # by `Identity.whole`
 
     def add(self, record: Identity, participant: str, *, is_test: bool) -> None:
         if is_test:
             for key in (record.whole, *record.keys):
                 self._tested[key].append(participant)
         else:
+            self._homes[record.whole] = participant
             for key in record.keys:
                 self._add_trained(key, participant)
 
@@ -93,6 +97,13 @@ class EarlierRecords:
         trainers = self._trained.get(hash_name(person), [])
         if participant not in trainers:
             self.reused.update(dict.fromkeys((participant, trainer) for trainer in trainers))
+
+    def note_move(self, record: Identity, participant: str) -> None:
+        """A text that the participant has trained on too may just be a common one."""
+        home = self._homes.get(record.whole)
+        by_content = _look_up(self._trained, record)[1:]
+        if home and home != participant and not any(participant in one for one in by_content):
+            self.moved[participant, home].add(record.whole)
 
     def read_learned(self, data: Path) -> None:
         """Add what the predecessors of the project with this data have trained on."""
