@@ -4,6 +4,7 @@ import pytest
 
 from fedoperator.api.score_status import BetterRound
 from fedoperator.verdicts import better_round, result
+from fedtrain.contract import GROUP_SIZE
 from tests.support.reports import a_training
 from tests.support.verdicts import a_best, a_model
 
@@ -67,3 +68,25 @@ def test_no_round_is_better_than_a_result_that_is_the_best(delivered, expected):
 def test_round_two_is_kept_among_the_last_three_or_the_best(last, protected, is_kept):
     training = a_training(global_model=last, kept=[a_best(number) for number in protected])
     assert result.is_kept(training, SECOND.round) is is_kept
+
+
+@pytest.mark.parametrize(
+    ("group_size", "members", "is_shown"),
+    [(1, 0, True), (12, 0, False), (1, 1, True), (12, 1, False), (1, 10, False)],
+)
+def test_copies_of_a_text_or_a_test_set_count_once(group_size, members, is_shown):
+    metrics = {"accuracy": 0.8, GROUP_SIZE: group_size}
+    rows = [
+        {"name": f"p{n}", "together": metrics, "records": {"together": 500 // members}}
+        for n in range(members)
+    ]
+    training = a_training(
+        global_model=a_model(3),
+        evaluated_round=3,
+        metrics=metrics,
+        coverage=[{"round": 3, "scored": members or 1, "records": 500}],
+        baselines={"round": 3, "participants": rows} if rows else None,
+        ranked_rounds=[3],
+        better_round=SECOND.replace(last_value=0.8),
+    )
+    assert (better_round.find_notable(training) is not None) is is_shown

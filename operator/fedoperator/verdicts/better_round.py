@@ -7,7 +7,7 @@ from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.score_status import BetterRound, RoundScore
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import pluralize
-from fedoperator.verdicts import main_metric, measured, result, two_rounds
+from fedoperator.verdicts import gain, main_metric, measured, result, two_rounds
 from fedoperator.verdicts.interval import compute_interval
 
 
@@ -23,15 +23,18 @@ def find_notable(training: Training) -> BetterRound | None:
 
 
 def _may_be_chance(training: Training, better: BetterRound) -> bool:
-    """Only an accuracy can be tested. The test counts all of the last model's test records, so if
-    some are copies or weigh less, it errs on the side of showing the round."""
+    """Only an accuracy can be tested. As in a verdict, a person or a text counts once."""
     last = result.find_result(training)
     records = last.coverage.records if last and last.coverage else None
-    if not records or better.last_value is None or not measured.is_share(better.metric):
+    if not (last and records) or better.last_value is None or not measured.is_share(better.metric):
         return False
     if not (0 <= better.value <= 1 and 0 <= better.last_value <= 1):
         return False
-    low, high = compute_interval(better.value, records, better.last_value, records)
+    repeats = measured.Measured(together=last.metrics).group_size
+    if rows := list(gain.list_measured(last.baselines).values()):
+        repeats = measured.count_repeats(rows)
+    size = records / repeats
+    low, high = compute_interval(better.value, size, better.last_value, size)
     return low <= 0 <= high
 
 
