@@ -2,6 +2,7 @@
 
 import json
 import re
+from pathlib import Path
 
 import pytest
 
@@ -89,7 +90,7 @@ def test_every_run_has_a_column_and_is_weighted_by_test_records(tmp_path, capsys
     rows = read_rows(printed := capsys.readouterr().out)
     assert ["large", "900", "0.9", "0.9", "0.9"] in rows
     assert ["small", "100", "0.5", "0.5", "1"] in rows
-    assert ["(mean by test records)", "0.86", "0.86", "0.91"] in rows
+    assert ["(mean over participants, by test records)", "0.86", "0.86", "0.91"] in rows
     assert "A → B: spec.weight.by: Samples → Uniform" in printed
     assert main(["diff", *runs, "-o", "json"]) == diff.EXIT_DIFFERENT
     found = json.loads(capsys.readouterr().out)["runs"][2]["participants"]["small"]
@@ -121,9 +122,9 @@ def test_scores_outlast_their_round_and_other_test_records_are_named(tmp_path, c
     ("second", "counted", "values", "basis"),
     [
         ({"a": 30, "b": 10}, ["f1"], [0.7, 0.7], "over all records"),
-        ({"a": 30, "b": None}, [], [0.5, 0.5], "unweighted mean"),
-        ({"a": 30}, ["f1"], [1, 1], "mean by test records, of complete rows"),
-        ({}, [], [0.75, None], "mean by test records"),
+        ({"a": 30, "b": None}, [], [0.5, 0.5], "unweighted mean over participants"),
+        ({"a": 30}, ["f1"], [1, 1], "mean over participants, by test records, of complete rows"),
+        ({}, [], [0.75, None], "mean over participants, by test records"),
     ],
 )
 def test_totals_are_of_the_same_participants_and_the_same_kind(second, counted, values, basis):
@@ -135,3 +136,16 @@ def test_totals_are_of_the_same_participants_and_the_same_kind(second, counted, 
     first = Result(round=1, model=model, metrics={"f1": 0.7}, from_counts=["f1"])
     totals = score_table.compute_totals("f1", columns, [first, first.replace(from_counts=counted)])
     assert totals == score_table.Totals(values, basis)
+
+
+def test_the_report_of_a_variant_does_not_replace_that_of_another(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    first, second = train(tmp_path / "a"), RunDir(Path(train(tmp_path / "b", small=1.0)))
+    with second.lock():
+        second.write_training(second.read_training().replace(uid="another-uid"))
+    assert main(["report", first]) == main(["report", first]) == 0
+    page = Path("digits.html").read_bytes()
+    assert main(["report", "b"]) == 1
+    assert "-o" in capsys.readouterr().err
+    assert Path("digits.html").read_bytes() == page
+    assert main(["report", "b", "-o", "digits.html"]) == 0

@@ -1,6 +1,7 @@
 """`fedtrain init --from` writes the project that continues an earlier one."""
 
 import json
+import re
 import shutil
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from fedoperator.runtime.run_directory import RunDir
 from fedtrain.privacy import ledger
 from tests.support.init_command import _in_empty_folder, init
 from tests.support.init_projects import finish, prepare_run, read_manifest, read_places, write_table
+from tests.support.verdicts import a_best, a_model
 
 __all__ = ["_in_empty_folder", "init"]  # fixtures
 
@@ -322,6 +324,21 @@ def test_the_round_is_written_into_the_manifest(init, out, flags):
     assert training.status.earlier.folder == str(run.root)
     assert training.spec.model.earlier_round == (1 if flags else None)
     assert ("from round 1 of" in printed) == bool(flags)
+
+
+def test_a_rollback_takes_the_best_round_and_describe_names_it(init, capsys):
+    init(write_table(tickets(range(90))), *COLUMNS, "--out=first")
+    words = ("tickets.csv", "--from=first", "--round=best", "--out=2")
+    assert "has no run" in init(*words, code=1)
+    run = finish("first")
+    assert "has ranked no model" in init(*words, code=1)
+    status = run.read_training().status
+    best = a_best(1, model=status.global_model)
+    with run.lock():
+        run.write_status(status.replace(global_model=a_model(9), kept=[best]))
+    assert "from round 1 of" in init(*words)
+    assert main.main(["describe", str(finish("2").root)]) == 0
+    assert re.search(r"Continues: .* tickets \(round 1\)", capsys.readouterr().out)
 
 
 def test_a_longer_second_training_also_keeps_every_head(init):

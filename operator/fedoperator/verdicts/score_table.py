@@ -14,6 +14,10 @@ from fedoperator.verdicts.measured import count_records
 from fedoperator.verdicts.result import Result
 from fedtrain.contract import select_scores
 
+OVER_RECORDS = "over all records"
+MEAN = "mean over participants"
+UNWEIGHTED = f"unweighted {MEAN}"
+
 
 @dataclass(frozen=True, slots=True)
 class Scores:
@@ -57,12 +61,12 @@ def compute_totals(
         for result in results
     ]
     if shared == everybody and None not in exact:  # No mean gives the F1 of all records.
-        return Totals(exact, "over all records")
+        return Totals(exact, OVER_RECORDS)
     has_records = all(one[name].records for one in columns for name in shared & one.keys())
     totals: list[float | None] = []
     for column, names in zip(columns, scored, strict=True):
         values = {name: column[name].metrics[metric] for name in sorted(shared & names)}
         weights = {name: (column[name].records or 1) if has_records else 1 for name in values}
         totals.append(means.average(metric, values, weights) if values else None)
-    basis = "mean by test records" if has_records else "unweighted mean"
+    basis = f"{MEAN}, by test records" if has_records else UNWEIGHTED
     return Totals(totals, basis if shared == everybody else f"{basis}, of complete rows")

@@ -88,19 +88,10 @@ def add_round_flag(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--round",
         metavar="N",
-        type=_parse_round,
+        type=parsing.parse_round,
         help="use the model of this round, or `best` for the one that keep.metric or stop ranks "
         "first (default: the latest, or the best with `result: Best`)",
     )
-
-
-def _parse_round(text: str) -> RoundChoice:
-    if text == "best":
-        return "best"
-    try:
-        return parsing.parse_count(text)
-    except argparse.ArgumentTypeError as error:
-        raise argparse.ArgumentTypeError(f"{error} or `best`") from error
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:

@@ -8,11 +8,8 @@ from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.status import BestModel
 from fedoperator.verdicts import coverage
 from fedoperator.verdicts.result import ModelScores
+from fedoperator.verdicts.score_table import MEAN, OVER_RECORDS, UNWEIGHTED
 from fedtrain.contract import select_scores
-
-OVER_RECORDS = "over all records"
-MEAN = "mean over participants"
-UNWEIGHTED = f"unweighted {MEAN}"
 
 
 def describe_basis(*, from_counts: bool) -> str:

@@ -15,8 +15,9 @@ from typing import Any
 
 from fedoperator.api.status import EarlierTraining
 from fedoperator.api.training import TrainingSpec
+from fedoperator.cli import model_download
 from fedoperator.cli.commands.init import run_settings
-from fedoperator.client import changes, manifest
+from fedoperator.client import changes, manifest, training_reader
 from fedoperator.common.errors import UnreadableError, UsageError
 from fedoperator.local import earlier_run, project_folders
 from fedoperator.rounds.model import continuation
@@ -91,9 +92,11 @@ class EarlierProject:
         return dict(self.recipe["data"].get("templates", {}))
 
 
-def read(given: Path, number: int | None = None) -> EarlierProject:
+def read(given: Path, choice: model_download.RoundChoice = None) -> EarlierProject:
     """`given` is a project, or an --out folder in it. Raises UsageError."""
-    project = last = replace(_read_project(given), round=number)
+    project = _read_project(given)
+    number = _find_best_round(project) if choice == "best" else choice
+    project = last = replace(project, round=number)
     _check_run(project)
     while not file_status.exists(last.folder / DATA_FOLDER / LEARNED_FILE):
         training = RunDir(last.run).read_training() if last.run else None
@@ -106,6 +109,13 @@ def read(given: Path, number: int | None = None) -> EarlierProject:
         project = replace(project, predecessors=[*project.predecessors, before])
         last = before
     return project
+
+
+def _find_best_round(project: EarlierProject) -> int:
+    if project.run is None:
+        raise UsageError(f"--round best: {project.folder} has no run; name a round by its number")
+    found = training_reader.LocalSource(RunDir(project.run), str(project.run))
+    return model_download.select_model(found, found.get_training(), "best").round
 
 
 def _check_run(project: EarlierProject) -> None:

@@ -33,6 +33,8 @@ _HEAD_EVALUATION_EVERY = 3
 _HEAD_ROUNDS, _HEAD_STEPS = 30, 20
 FULL_HEAD_RATE = 0.01
 _LOWEST_HEAD_RATE = 0.005
+_LOWEST_STORED_RATE = 0.002
+"""The lowest rate of a head in any project that `init` has written."""
 _HEAD_RATE_PER_LABEL = 1 / 8000
 _HEAD_RATE_PER_RECORD = 1 / 300_000
 
@@ -122,7 +124,9 @@ def choose_head_rate(labels: int, records: int) -> float:
 
 def is_lowered_head_rate(rate: object) -> bool:
     """Whether some project of `init` has this rate instead of the full one."""
-    return isinstance(rate, float) and 0.002 <= rate < FULL_HEAD_RATE and rate == round(rate, 3)
+    if not isinstance(rate, float):
+        return False
+    return _LOWEST_STORED_RATE <= rate < FULL_HEAD_RATE and rate == round(rate, 3)
 
 
 def has_full_length(spec: Mapping[str, Any], records: Sequence[int]) -> bool:
