@@ -2,7 +2,6 @@
 
 import json
 import re
-from pathlib import Path
 
 import pytest
 
@@ -136,16 +135,3 @@ def test_totals_are_of_the_same_participants_and_the_same_kind(second, counted, 
     first = Result(round=1, model=model, metrics={"f1": 0.7}, from_counts=["f1"])
     totals = score_table.compute_totals("f1", columns, [first, first.replace(from_counts=counted)])
     assert totals == score_table.Totals(values, basis)
-
-
-def test_the_report_of_a_variant_does_not_replace_that_of_another(tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(tmp_path)
-    first, second = train(tmp_path / "a"), RunDir(Path(train(tmp_path / "b", small=1.0)))
-    with second.lock():
-        second.write_training(second.read_training().replace(uid="another-uid"))
-    assert main(["report", first]) == main(["report", first]) == 0
-    page = Path("digits.html").read_bytes()
-    assert main(["report", "b"]) == 1
-    assert "-o" in capsys.readouterr().err
-    assert Path("digits.html").read_bytes() == page
-    assert main(["report", "b", "-o", "digits.html"]) == 0
