@@ -87,9 +87,9 @@ def _check_exchange(wanted: View, layout: Layout) -> Iterator[str]:
     makes_disks = _DISKS.search(provisioner) and not _FILE_SERVICES.search(provisioner)
     if makes_disks and _needs_shared_volume(wanted, layout):
         yield (
-            f"exchange.accessModes: {provisioner} makes disks, which are not ReadWriteMany; omit "
-            "it and set exchange.access to Served, use [ReadWriteOnce] on one node, or set "
-            "exchange.storageClassName to a file service"
+            f"exchange.accessModes: {provisioner} makes disks, but this volume needs "
+            "ReadWriteMany; set exchange.access to Served without accessModes, use "
+            "[ReadWriteOnce] on one node, or set exchange.storageClassName to a file service"
         )
 
 
