@@ -2,14 +2,14 @@
 
 import pytest
 
-from fedoperator.rounds.status.warnings import scores
+from fedoperator.rounds.status.warnings import of_spec
 from tests.support.rounds.simulator import a_cluster
 
 BEST = {"result": "Best", "keep": {"metric": "accuracy"}}
 
 
 def list_warnings(participants, **fields):
-    return list(scores.find_warnings(a_cluster(participants, **fields).training.spec))
+    return list(of_spec.KINDS["ScoreSettings"](a_cluster(participants, **fields).training.spec))
 
 
 @pytest.mark.parametrize("field", ["include", "exclude"])

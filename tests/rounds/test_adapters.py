@@ -7,7 +7,7 @@ from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import TrainingSpec
 from fedoperator.resources import jobs, pod_env
 from fedoperator.rounds.jobs.building import build_workload
-from fedoperator.rounds.status.warnings import scores
+from fedoperator.rounds.status.warnings import of_spec
 from fedoperator.rounds.workloads import Workload
 from fedoperator.verdicts import caveats, memorization, result
 from fedtrain.contract import Role
@@ -81,7 +81,7 @@ def test_an_evaluation_has_the_global_rank_or_a_warning(north, fields, rank):
     about = RoundSpec(training=training.name, round=1, generation=1, invited=["north"])
     rnd, status = FederatedRound(name="", spec=about), TaskStatus(name="north", attempt=1)
     assert build_workload(training, rnd, Role.EVALUATE, status).task.adapters["rank"] == rank
-    warnings = scores.find_warnings(training.spec)
+    warnings = of_spec.KINDS["ScoreSettings"](training.spec)
     assert any("adapterRank" in text for text in warnings) == (rank < 8)
 
 

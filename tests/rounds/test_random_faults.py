@@ -11,7 +11,6 @@ from collections.abc import Callable
 import pytest
 
 from fedoperator.rounds.observed import AttemptKey, Failure
-from fedoperator.rounds.participants import contributions
 from fedtrain.contract import BUDGET_SPENT, Role
 from tests.support.rounds.resident_simulator import ResidentCluster, a_resident_cluster
 from tests.support.rounds.simulator import (
@@ -229,7 +228,7 @@ def assert_ended_well(cluster: SimulatedCluster, seed: str) -> None:
         for p in r.status.participants
         if p.state == "Accepted"
     }
-    assert contributions.track(cluster.round())[0] == accepted, seed
+    assert cluster.round().contributors == accepted, seed
     if status.phase == "Succeeded":
         final = cluster.round(status.global_model.round).status.participants
         lost = {p.name for p in final if p.is_lost} & accepted & spec.by_name.keys()

@@ -9,9 +9,9 @@ from pydantic import Field
 from fedoperator.api.base import Model
 from fedoperator.api.field_types import ObjectName
 
-_NAME = "[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?"
+WORD = "[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?"
 _DNS_LABEL = "[a-z0-9]([-a-z0-9]*[a-z0-9])?"
-_KEY = re.compile(rf"((?=.{{1,253}}/){_DNS_LABEL}(\.{_DNS_LABEL})*/)?{_NAME}")
+KEY = re.compile(rf"((?=.{{1,253}}/){_DNS_LABEL}(\.{_DNS_LABEL})*/)?{WORD}")
 
 RESERVED_KEYS = (
     r"^((fedtrain\.dev|batch\.kubernetes\.io|kueue\.x-k8s\.io"
@@ -24,7 +24,7 @@ off AppArmor. Neither a training nor the chart may set them."""
 LabelValue = Annotated[
     str,
     Field(
-        pattern=f"^({_NAME})?$",
+        pattern=f"^({WORD})?$",
         max_length=63,
         title="value of a label",
         json_schema_extra={"example": "team-a"},
@@ -49,7 +49,7 @@ class PodIdentity(Model):
 def check_keys(given: Iterable[str] | None) -> Iterator[str]:
     """A message for each key of labels or annotations that is malformed or reserved."""
     for key in given or ():
-        if not _KEY.fullmatch(key):
+        if not KEY.fullmatch(key):
             yield f"{key[:320]!r} is not a valid key; write one like example.com/team"
         elif re.fullmatch(RESERVED_KEYS, key):
             yield f"{key} is reserved for fedtrain and Kubernetes; remove it"

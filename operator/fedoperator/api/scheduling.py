@@ -58,8 +58,7 @@ def _has_queue(spec: Any) -> bool:
 
 
 def _needs_queue(spec: Any) -> bool:
-    trainers = [spec.trainer, *(party.trainer for party in spec.parties)]
-    topologies = [trainer.topology for trainer in trainers if trainer is not None]
+    topologies = [trainer.topology for trainer in spec.trainers_by_path.values()]
     return any(topology is not None and topology.by == "Queue" for topology in topologies)
 
 

@@ -6,7 +6,6 @@ For each workload in the plan, `resources.jobs` builds the Job that is created h
 """
 
 import asyncio
-import functools
 import itertools
 import logging
 import secrets
@@ -154,8 +153,7 @@ class Committer:
         """Delete Jobs without a plan. Raises Conflict if the training has changed."""
         await self._check_training_unchanged(stored)
         # In batches, so that protected Jobs don't use up `MAX_REJECTIONS` before the others' turn.
-        for start in range(0, len(running), MAX_CONCURRENT_REQUESTS):
-            batch = running[start : start + MAX_CONCURRENT_REQUESTS]
+        for batch in itertools.batched(running, MAX_CONCURRENT_REQUESTS, strict=False):
             await self._delete_jobs(stored["metadata"], batch, set())
 
     async def record_identity(self, stored: Object) -> Object:
@@ -240,16 +238,13 @@ class Committer:
         if any(w.key.attempt > 1 or w.key.role is Role.PREPARE for w in wanted):
             cache.shared_objects.clear()
         placement = JobPlacement(training, cache.volumes, self._build_job)
-        for start in range(0, len(wanted), MAX_CONCURRENT_REQUESTS):
-            batch = wanted[start : start + MAX_CONCURRENT_REQUESTS]
+        for batch in itertools.batched(wanted, MAX_CONCURRENT_REQUESTS, strict=False):
             problems = [
                 await self._create_shared_objects(training, w, cache, rejected) for w in batch
             ]
-            creations = map(
-                functools.partial(self._create_job, training, placement),
-                batch,
-                problems,
-                strict=True,
+            creations = (
+                self._create_job(training, placement, workload, problem)
+                for workload, problem in zip(batch, problems, strict=True)
             )
             # Wait for all requests: none may still run when the reconciliation ends.
             outcomes = await asyncio.gather(*creations, return_exceptions=True)

@@ -6,6 +6,7 @@ name, which the API server serves from etcd rather than from its cache.
 """
 
 import asyncio
+import itertools
 from collections.abc import Iterator, Sequence
 
 from fedoperator.api.round import FederatedRound
@@ -64,8 +65,7 @@ async def check(
     added to `missing` and skipped from then on."""
     versions = {job["metadata"]["name"]: job["metadata"]["resourceVersion"] for job in listed}
     unread = sorted(names - (missing - set(versions)))
-    for start in range(0, len(unread), MAX_CONCURRENT_REQUESTS):
-        batch = unread[start : start + MAX_CONCURRENT_REQUESTS]
+    for batch in itertools.batched(unread, MAX_CONCURRENT_REQUESTS, strict=False):
         reads = (cluster.get_object("Job", training.namespace, name) for name in batch)
         for name, job in zip(batch, await asyncio.gather(*reads), strict=True):
             if job is None or not _belongs_to(job, training):

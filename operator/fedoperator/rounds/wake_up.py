@@ -21,9 +21,8 @@ def find_next(context: Context, rounds: Rounds, reports_since: datetime | None) 
         moments.append(now + readiness.POLL_INTERVAL)
     for number, rnd in rounds.items():
         status = rnd.status
-        moments += (
-            [] if spec.suspend else [status.not_before, *crash_loops.list_moments(context, status)]
-        )
+        if not spec.suspend:
+            moments += [status.not_before, *crash_loops.list_moments(context, status)]
         moments += lost_model.list_moments(context.training, rnd)
         for role, task in status.tasks():
             job = context.find_job(role, number, task)

@@ -7,9 +7,8 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-import pydantic
-
-from fedoperator.api.base import NAME_LIMIT, Name
+from fedoperator.api.base import NAME_LIMIT, check_name
+from fedoperator.api.pod_metadata import KEY, WORD
 from fedoperator.api.validation.messages import describe_unknown_field, format_value
 
 FIELDS = (
@@ -35,9 +34,6 @@ ANNOTATIONS_LIMIT = 256 * 1024
 _SUFFIX = "x" * 5
 """A text as long as the suffix that the API server appends to generateName."""
 
-_NAME: pydantic.TypeAdapter[str] = pydantic.TypeAdapter(Name)
-_WORD = "[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?"
-_DOMAIN = "[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*"
 
 Finding = tuple[str, object, str]
 
@@ -59,21 +55,13 @@ def _check_name(name: object, prefix: object, kind: str) -> Iterator[Finding]:
     rule = f"use at most {NAME_LIMIT} lower-case letters, digits and -, beginning with a letter"
     invalid = f"is not a valid name for a {kind}; {rule}"
     if name not in (None, ""):
-        if not _is_name(name):
+        if not isinstance(name, str) or check_name(name):
             yield "metadata.name", name, f"{format_value(name)} {invalid}"
     elif prefix in (None, ""):
         yield "metadata.name", name, f"is missing; give the {kind} a name"
-    elif not isinstance(prefix, str) or not _is_name(prefix + _SUFFIX):
+    elif not isinstance(prefix, str) or check_name(prefix + _SUFFIX):
         message = f"{format_value(prefix)} with five more characters {invalid}"
         yield "metadata.generateName", prefix, message
-
-
-def _is_name(given: object) -> bool:
-    try:
-        _NAME.validate_python(given, strict=True)
-    except pydantic.ValidationError:
-        return False
-    return True
 
 
 def _check_string_map(field: str, given: object) -> Iterator[Finding]:
@@ -97,9 +85,9 @@ def _check_labels(given: object) -> Iterator[Finding]:
     if wrong or not isinstance(given, dict):
         return
     for key, value in given.items():
-        if not _is_qualified(key):
+        if not isinstance(key, str) or not KEY.fullmatch(key):
             yield f"metadata.labels.{key}", key, _invalid_key_message(key)
-        if value and not re.fullmatch(_WORD, value):
+        if value and not re.fullmatch(WORD, value):
             remedy = "use at most 63 letters, digits, -, _ and ."
             message = f"{format_value(value)} is not a valid label value; {remedy}"
             yield f"metadata.labels.{key}", value, message
@@ -111,23 +99,13 @@ def _check_annotations(given: object) -> Iterator[Finding]:
     if wrong or not isinstance(given, dict):
         return
     for key in given:
-        if not _is_qualified(key.lower()):
+        if not KEY.fullmatch(key.lower()):
             yield f"metadata.annotations.{key}", key, _invalid_key_message(key)
     texts = (text or "" for pair in given.items() for text in pair)
     size = sum(len(text.encode(errors="replace")) for text in texts)
     if size > ANNOTATIONS_LIMIT:
         message = f"{size} bytes is too large; use {ANNOTATIONS_LIMIT} or less"
         yield "metadata.annotations", size, message
-
-
-def _is_qualified(key: object) -> bool:
-    """Whether the key of a label or annotation is a name, or has the form domain/name."""
-    if not isinstance(key, str):
-        return False
-    domain, slash, word = key.rpartition("/")
-    if slash and not (len(domain) <= 253 and re.fullmatch(_DOMAIN, domain)):
-        return False
-    return re.fullmatch(_WORD, word) is not None
 
 
 def _invalid_key_message(key: object) -> str:

@@ -66,10 +66,6 @@ def request(
 def find_orphan(context: Context, role: Role, number: int) -> TaskStatus | None:
     """The last attempt at a task of a round that somebody deleted. Its result does not count,
     because only the deleted round named its folders or updates."""
-    which = (
-        role,
-        number,
-        HUB,
-    )  # ignore participants that falsely report an aggregation
+    which = (role, number, HUB)  # ignore participants that falsely report an aggregation
     attempts = [i.attempt for i in context.workloads if (i.role, i.round, i.participant) == which]
     return TaskStatus(state="Dropped", attempt=max(attempts)) if attempts else None

@@ -52,7 +52,7 @@ def record_commit(context: Context, rnd: FederatedRound) -> FederatedRound:
     if task is None or task.state != "Reported" or task.commit is not None:
         return rnd
     job = context.find_job(Role.FETCH, rnd.spec.round, task)
-    result = (job.result if job is not None else None) or {}
+    result = context.find_result(Role.FETCH, rnd.spec.round, task)
     commit, later = result.get("commit"), result.get("has_later_files") is True or None
     if task.digest is not None and isinstance(commit, str) and re.fullmatch("[0-9a-f]{40}", commit):
         return rnd.with_status(fetch=task.replace(commit=commit, has_later_files=later))

@@ -13,6 +13,7 @@ from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
+from fedoperator.common.formatting import join_first
 from fedoperator.rounds.attempts import result_parsing, size_limit
 from fedoperator.rounds.scores import evaluation, scoring
 from fedoperator.verdicts import means
@@ -163,7 +164,5 @@ def describe_missing(baselines: Baselines | None) -> str:
     for column in ("initial", "alone"):
         rows = baselines.participants if baselines else []
         if names := [row.name for row in rows if column in row.missing]:
-            more = f" and {len(names) - 3} more" if len(names) > 3 else ""
-            who = ", ".join(names[:3]) + more
-            text += f"; the baseline {column.capitalize()} is missing for {who}"
+            text += f"; the baseline {column.capitalize()} is missing for {join_first(names, 3)}"
     return text

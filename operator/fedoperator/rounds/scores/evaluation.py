@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from fedoperator.api.round import FederatedRound
+from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.round_status import RoundStatus
 from fedoperator.api.task_status import TaskStatus, any_open
 from fedoperator.api.training import Training
@@ -38,6 +38,14 @@ def is_pending(
     if any_open(tasks) or scoring.is_pending(status):
         return True
     return _has_no_evaluator(tasks) and is_due(training, round_number, is_result=is_result)
+
+
+def is_any_pending(training: Training, rounds: Rounds, *, is_result: bool = False) -> bool:
+    return any(
+        is_pending(training, number, rnd.status, is_result=is_result)
+        for number, rnd in rounds.items()
+        if rnd.status.phase == "Published"
+    )
 
 
 def begin(training: Training, rnd: FederatedRound, *, is_result: bool = False) -> FederatedRound:

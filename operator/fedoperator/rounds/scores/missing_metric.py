@@ -62,8 +62,7 @@ def find_blocker(context: Context, rounds: Rounds) -> Problem | None:
         return None
     if early_stopping.is_last_round(training, current):
         return None
-    published = [rnd for rnd in rounds.values() if rnd.status.phase == "Published"]
-    if any(evaluation.is_pending(training, rnd.spec.round, rnd.status) for rnd in published):
+    if evaluation.is_any_pending(training, rounds):
         return None
     return find_problem(context, rounds)
 

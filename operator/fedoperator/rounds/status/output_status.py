@@ -3,13 +3,14 @@
 from dataclasses import replace
 
 from fedoperator.api.base import Condition
+from fedoperator.api.reasons import REMOVED
 from fedoperator.api.round import FederatedRound, Rounds
 from fedoperator.api.status import OutputStatus, Phase, TrainingStatus
 from fedoperator.api.task_status import TaskStatus
 from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import QUEUED, Problem
 from fedoperator.rounds.output import output_check
-from fedoperator.rounds.output.output_check import CONDITION, REMOVED
+from fedoperator.rounds.output.output_check import CONDITION
 from fedoperator.rounds.status import blockers, conditions, training_phase
 from fedtrain.contract import OUTPUT_CHECKED
 
@@ -70,7 +71,7 @@ def _describe_wait(context: Context, status: TrainingStatus, rnd: FederatedRound
 
 def _find_warning(context: Context, rounds: Rounds) -> Condition | None:
     """The warning of the last attempt that ended. The status keeps it after round 0 is gone."""
-    old = _get_warning(context.training.status)
+    old = next((one for one in context.training.status.conditions if one.type == CONDITION), None)
     task = rounds[0].status.output if 0 in rounds else None
     if task is None or task.is_open:
         return old
@@ -87,7 +88,3 @@ def _find_warning(context: Context, rounds: Rounds) -> Condition | None:
         last_transition_time=context.now,
         observed_generation=context.training.generation,
     )
-
-
-def _get_warning(status: TrainingStatus) -> Condition | None:
-    return next((one for one in status.conditions if one.type == CONDITION), None)

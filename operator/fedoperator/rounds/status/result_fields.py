@@ -10,6 +10,7 @@ from fedoperator.api.score_status import Coverage
 from fedoperator.api.status import BestModel, Result, TrainingStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.participants import contributions
+from fedoperator.rounds.privacy import abandonment
 from fedoperator.rounds.scores import baselines, evaluation, ranking, target
 from fedoperator.rounds.status import status_fields
 from fedoperator.verdicts import coverage, membership_risk
@@ -19,8 +20,9 @@ def update(training: Training, rounds: Rounds) -> TrainingStatus:
     """The training's status with the models, scores and rankings of `rounds`."""
     best, since_best = ranking.track_best(training, rounds)
     status = training.status.replace(
-        **status_fields.build_model_fields(training, rounds),
         **status_fields.build_metric_fields(training, rounds),
+        global_model=status_fields.find_newest_model(training, rounds),
+        abandoned_rounds=abandonment.list_rounds(training, rounds) or None,
         best=best,
         since_best=since_best,
         kept=ranking.rank_kept(training, rounds),

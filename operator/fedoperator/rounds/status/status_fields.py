@@ -10,7 +10,6 @@ from fedoperator.api.training import Training
 from fedoperator.rounds.model import exchange_setup
 from fedoperator.rounds.observed import SITE_AWAY
 from fedoperator.rounds.participants import contributions
-from fedoperator.rounds.privacy import abandonment
 from fedoperator.verdicts import attendance, main_metric, membership_risk, memorization
 
 
@@ -38,15 +37,6 @@ def count_lost_updates(training: Training, rounds: Rounds) -> int:
         if known is None or rnd.spec.round > known.round:
             count += len(attendance.list_absences(training.spec, rnd))
     return count
-
-
-def build_model_fields(training: Training, rounds: Rounds) -> dict[str, object]:
-    """The status fields for the newest model, and for the rounds that made none."""
-    abandoned = abandonment.list_rounds(training, rounds)
-    return {
-        "global_model": find_newest_model(training, rounds),
-        "abandoned_rounds": abandoned or None,
-    }
 
 
 def build_metric_fields(training: Training, rounds: Rounds) -> dict[str, object]:

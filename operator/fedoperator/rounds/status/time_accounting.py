@@ -109,11 +109,8 @@ def _update_accelerator_time(
             ran = _elapsed(context, before.started_at, job.ended_at if job else None)
         used += _count_accelerators(context, after.name) * measured
         in_resident_pods = is_resident and context.spec.site_for(after.name) is None
-        held += (
-            0.0
-            if in_resident_pods
-            else _count_accelerators(context, after.name) * max(ran, measured)
-        )
+        if not in_resident_pods:
+            held += _count_accelerators(context, after.name) * max(ran, measured)
     if is_resident and new.is_over and not old.is_over and new.started_at is not None:
         for name, resident in context.resident_jobs.items():
             start = max(new.started_at, resident.job.created_at)
@@ -125,11 +122,8 @@ def _update_accelerator_time(
 
 def _count_accelerators(context: Context, name: str) -> int:
     """Number of a participant's accelerators; 0 for the hub, openers and removed participants."""
-    spec = context.spec
-    party = spec.party(name)
-    party_trainer = spec.trainer_for(party) if party is not None else None
-    return (
-        0
-        if party_trainer is None
-        else trainer.count_accelerators(party_trainer) * (party_trainer.nodes or 1)
-    )
+    party = context.spec.party(name)
+    if party is None:
+        return 0
+    own = context.spec.trainer_for(party)
+    return trainer.count_accelerators(own) * (own.nodes or 1)

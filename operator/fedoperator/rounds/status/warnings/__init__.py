@@ -7,5 +7,5 @@ Every command, page and event takes them from one of two functions:
 
 Each of these three modules has a table `KINDS`, in which a new warning gets a function and a row.
 `lasting` has the type, and tells new warnings from repeated ones, as `as_events` does for the
-operator. The other modules have the longer rules about a spec.
+operator. `overrides` has the longest rule about a spec.
 """
