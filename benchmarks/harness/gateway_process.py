@@ -3,6 +3,7 @@
 import json
 import subprocess
 import time
+import zlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,7 +12,7 @@ from typing import Any
 import urllib3
 
 from fedoperator.protocol import keys
-from fedoperator.protocol.chunks import CRC_HEADER, Chunk, crc32, format_crc
+from fedoperator.protocol.chunks import CRC_HEADER, Chunk, format_crc
 from fedoperator.protocol.offers import Offer
 from fedtrain.contract import Receipt, Role
 
@@ -78,7 +79,7 @@ class GatewayProcess:
         """Send the gateway one piece of a file. place: name of the output's folder. headers: HTTP
         headers that replace the correct headers.
         """
-        said = {"Content-Range": piece.content_range, CRC_HEADER: format_crc(crc32(data))}
+        said = {"Content-Range": piece.content_range, CRC_HEADER: format_crc(zlib.crc32(data))}
         return self.ask(
             *(offer.task.participant, "PUT", "offers", offer.id, f"output/{file}?folder={place}"),
             body=data,

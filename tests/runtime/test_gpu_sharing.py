@@ -167,7 +167,10 @@ def test_no_card_is_shared_while_another_is_idle(count: int, trainers):
 )
 def test_resident_participants_take_turns_if_their_cards_are_too_few(asked, available, takes_turns):
     spec = a_cluster(participants=3, pods="Resident", trainer=describe(asked)).training.spec
-    requests = list(gpu_sharing.list_requests(spec, available))
+    requests = [
+        gpu_sharing.build_request(one.name, spec.trainer_for(one), available)
+        for one in spec.parties
+    ]
     assert gpu_sharing.must_take_turns(requests, "012"[:available]) == takes_turns
 
 

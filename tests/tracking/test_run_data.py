@@ -121,8 +121,8 @@ def test_with_the_training_every_round_is_over() -> None:
 def test_rounds_go_in_order_and_one_that_is_not_over_holds_up_those_after_it() -> None:
     records = {0: a_round(0), 1: a_round(1), 2: a_round(2, phase="Training"), 3: a_round(3)}
     heard = Heard()
-    sent = sync.catch_up(a_training(status=at("Training", 2)), records.get, heard)
-    assert (sent, heard.numbers) == ((2, "here"), [0, 1])
+    where = sync.catch_up(a_training(status=at("Training", 2)), records.get, heard)
+    assert (where, heard.numbers) == ("here", [0, 1])
 
 
 def test_sent_and_deleted_rounds_are_not_read() -> None:

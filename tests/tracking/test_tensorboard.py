@@ -140,7 +140,7 @@ def test_the_result_is_written_once_with_its_round_and_caveats(tmp_path: Path) -
     cluster = finish_flawed()
     for _ in range(2):
         board = TensorBoardTracker(tmp_path, per_namespace=False)
-        _, folder = catch_up(cluster.training, cluster.round, board)
+        folder = catch_up(cluster.training, cluster.round, board)
     shown = read(Path(folder))
     assert [step for step, _ in shown["global/accuracy"]][-3:] == [1, 2, 3]
     assert shown["result/accuracy"] == [(3, pytest.approx(0.9))]

@@ -18,6 +18,7 @@ from fedoperator.api.status import TrainingStatus
 from fedoperator.api.training import Training
 from fedoperator.client.training_reader import LocalSource
 from fedoperator.common.errors import UsageError
+from fedoperator.common.file_stamps import read_stamp
 from fedoperator.notebook.rounds import Round
 from fedoperator.notebook.run import Failed, Run, render_gains
 from fedoperator.runtime import local_commands, local_figures, processes
@@ -141,8 +142,8 @@ class _WorkerProcess:
     """The `fedoperator.notebook.worker` process, which never outlives the notebook."""
 
     def __init__(self, options: Mapping[str, Any], out: Path) -> None:
-        self._out = out
-        self._before = self._training_file_id()
+        self._training_file = out / "training.yaml"  # every run replaces it when it begins
+        self._before = read_stamp(self._training_file)
         # The function `_stop_process` closes the temporary file with the process's output.
         self._output = tempfile.TemporaryFile("w+", errors="replace")  # noqa: SIM115
         self.stopped = False
@@ -169,7 +170,7 @@ class _WorkerProcess:
     def wait_until_started(self) -> None:
         """Wait for a new training.yaml. Raises UsageError with the output if the worker exits."""
         try:
-            while self._training_file_id() == self._before:
+            while read_stamp(self._training_file) == self._before:
                 if self.has_exited:
                     output = self.read_output()
                     self._finalize()
@@ -192,14 +193,6 @@ class _WorkerProcess:
             return ""
         self._output.seek(0)
         return self._output.read()[-2000:].strip()
-
-    def _training_file_id(self) -> tuple[int, int] | None:
-        """Inode and mtime of training.yaml, which every run replaces when it begins."""
-        try:
-            status = os.stat(self._out / "training.yaml")
-        except OSError:
-            return None
-        return status.st_ino, status.st_mtime_ns
 
 
 def _stop_process(

@@ -12,7 +12,6 @@ from fedoperator.api.participant import Data
 from fedoperator.api.pod_defaults import ENV, PodDefaults
 from fedoperator.client.kube import Document, KubeClient
 from fedoperator.client.volumes import download, saved_settings, temporary_pod
-from fedoperator.client.volumes.download import OUTLINE as OUTLINE
 from fedoperator.common.errors import UsageError
 from fedoperator.common.yaml_text import dump_yaml
 from fedoperator.resources import claims

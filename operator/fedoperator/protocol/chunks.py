@@ -6,7 +6,6 @@ once.
 """
 
 import re
-import zlib
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Self
@@ -78,11 +77,6 @@ class Chunk:
         if not first <= last < total:
             raise ValueError(f"Content-Range: {header!r} is not a part of the file")
         return cls(first, last + 1, total)
-
-
-def crc32(data: bytes | bytearray | memoryview, before: int = 0) -> int:
-    """The CRC-32 of `data`, continuing from the CRC-32 `before` of the preceding bytes."""
-    return zlib.crc32(data, before)
 
 
 def format_crc(crc: int) -> str:

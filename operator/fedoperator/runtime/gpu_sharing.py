@@ -6,12 +6,11 @@ of one. Any other script may or may not use one, so it shares the least busy car
 
 import enum
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from fedoperator.api.recipe_command import is_recipe
 from fedoperator.api.trainer import TrainerFields, count_gpus, processes_per_node
-from fedoperator.api.training import TrainingSpec
 from fedoperator.runtime.gpu_discovery import VISIBLE_ENV, parse_visible
 from fedtrain import contract
 
@@ -172,12 +171,6 @@ def build_environment(
     allowed = request.allowed or gpus
     others = [card for card in allowed if card not in own] if request.use is Use.SHARED else []
     return variables | {VISIBLE_ENV: ",".join([*own, *others])}
-
-
-def list_requests(spec: TrainingSpec, available: int) -> Iterator[Request]:
-    """The request of each participant, and of the evaluator."""
-    for party in spec.parties:
-        yield build_request(party.name, spec.trainer_for(party), available)
 
 
 def must_take_turns(requests: Collection[Request], gpus: Sequence[str]) -> bool:

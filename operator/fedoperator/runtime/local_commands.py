@@ -166,8 +166,10 @@ class Machine:
             problem = installation.describe_missing("a key holder", "cryptography")
             if problem:
                 yield problem
-        requests = gpu_sharing.list_requests(spec, len(self.gpus))
-        yield from (request.refusal for request in requests if request.refusal)
+        for party in spec.parties:
+            request = gpu_sharing.build_request(party.name, spec.trainer_for(party), len(self.gpus))
+            if request.refusal:
+                yield request.refusal
         for name, claim in _model_claims(spec):
             if claim not in self.claims:
                 yield f"{name}: {claim} is not on this machine; add --claim {claim}=FOLDER"

@@ -89,11 +89,12 @@ def read_scratch(
 def _read_participant(
     spec: TrainingSpec, home: Path, number: int, epsilon: float | None
 ) -> LocalFigures:
+    files = contract.LOCAL_RESULT_FILES
     lines = {
-        "initial": _read_line(home, Role.EVALUATE, 0),
-        "alone": _read_line(home, Role.ALONE, number),
-        "together": _read_line(home, Role.EVALUATE, number),
-        "adapted": _read_line(home, Role.PERSONALIZE, number),
+        "initial": _find_line(home / files[Role.EVALUATE], 0),
+        "alone": _find_line(home / files[Role.ALONE], number),
+        "together": _find_line(home / files[Role.EVALUATE], number),
+        "adapted": _find_line(home / files[Role.PERSONALIZE], number),
     }
     metrics = {column: parse_metrics(line.get("metrics")) for column, line in lines.items()}
     # A fine-tuning measures the global model too, even without spec.evaluation.
@@ -122,10 +123,6 @@ def _read_participant(
         model=model if has_model else None,
         errors=errors,
     )
-
-
-def _read_line(home: Path, role: Role, number: int) -> dict[str, Any]:
-    return _find_line(home / contract.LOCAL_RESULT_FILES[role], number)
 
 
 def _find_line(file: Path, number: int) -> dict[str, Any]:

@@ -90,14 +90,11 @@ def _sees_other_folder(process: Path, marker: Path) -> bool:
         return False  # another site would have a folder there
 
 
-def kill(marker: str, wait: float = 5.0) -> int:
-    """SIGKILL the marked processes for up to `wait` seconds. Returns how many were signaled."""
-    signaled: set[int] = set()
-    until = time.monotonic() + wait
+def kill(marker: str) -> None:
+    """SIGKILL the marked processes, and wait up to five seconds until they are gone."""
+    until = time.monotonic() + 5.0
     while (pids := find_marked(marker)) and time.monotonic() < until:
         for pid in pids:
             with contextlib.suppress(OSError):
                 os.kill(pid, signal.SIGKILL)
-        signaled |= set(pids)
         time.sleep(0.02)
-    return len(signaled)

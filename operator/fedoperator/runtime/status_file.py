@@ -31,14 +31,12 @@ def finished_status(
     if code == Exit.OK:
         result = message.result if message is not None and message.result else None
         return TaskResult(WorkloadState.SUCCEEDED, result=result).apply_to(child)
-    termination = message or Message(
-        reason=_exit_reason(code), message=error or _describe_exit(code)
-    )
+    reason = "Killed" if code < 0 else reason_for_exit_code(code)
+    termination = message or Message(reason=reason, message=error or _describe_exit(code))
     where = "" if code == Exit.VERDICTS else f" ({log})"
     text = f"{termination.message}{where}"
-    return TaskResult.from_exit_code(code, termination.reason, text, termination.result).apply_to(
-        child
-    )
+    failed = TaskResult.from_exit_code(code, termination.reason, text, termination.result)
+    return failed.apply_to(child)
 
 
 def is_unsaved(path: Path) -> bool:
@@ -110,10 +108,6 @@ def _read_termination_message(path: Path) -> Message | None:
             return Message.decode(file.read(_MESSAGE_LIMIT).decode(errors="replace"))
     except OSError:
         return None
-
-
-def _exit_reason(code: int) -> str:
-    return "Killed" if code < 0 else reason_for_exit_code(code)
 
 
 def _describe_exit(code: int) -> str:

@@ -46,7 +46,7 @@ class RetryingTracker:
         if time.monotonic() < max(self._not_before, retry_at):
             return False
         try:
-            _, where = sync.catch_up(training, get_round, self._sink)
+            where = sync.catch_up(training, get_round, self._sink)
         except TrackerUnavailable as error:
             self._mark_unavailable(str(error))
             # This training's data may have caused the error, so let the others go first.

@@ -35,13 +35,13 @@ class Sink(Protocol):
 
 def catch_up(
     training: Training, get_round: Callable[[int], FederatedRound | None], sink: Sink
-) -> tuple[int, str]:
-    """Send every finished round that the tracker lacks; return their count and the run's address.
+) -> str:
+    """Send every finished round that the tracker lacks, and return the run's address.
 
     `get_round` returns None for a deleted round. Rounds are sent in order up to the first
     unfinished one, so the tracker's last step shows the training's progress.
     """
-    run, status, sent = run_data.build_run(training), training.status, 0
+    run, status = run_data.build_run(training), training.status
     oldest = max(0, status.round - training.spec.history + 1)
     for number in range(max(sink.begin(run), oldest), status.round + 1):
         record = get_round(number)
@@ -54,5 +54,4 @@ def catch_up(
         except (ArithmeticError, AssertionError, TypeError, ValueError) as error:
             what = f"round {number} has a value that cannot be sent ({error})"
             raise TrackerRejected(f"{what}; delete that FederatedRound to continue") from error
-        sent += 1
-    return sent, sink.update_run(run)
+    return sink.update_run(run)

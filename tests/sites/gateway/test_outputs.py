@@ -7,6 +7,7 @@ import resource
 import subprocess
 import sys
 import time
+import zlib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -19,7 +20,6 @@ from fedoperator.protocol.chunks import (
     CRC_HEADER,
     MAX_CHUNK_BYTES,
     Chunk,
-    crc32,
     format_crc,
     missing_chunks,
 )
@@ -98,7 +98,7 @@ def test_a_gateway_that_shuts_down_finishes_receiving_a_chunk(
         time.sleep(1)
         yield UPDATE[500:]
 
-    headers = {"Content-Range": "bytes 0-999/1000", CRC_HEADER: format_crc(crc32(UPDATE))}
+    headers = {"Content-Range": "bytes 0-999/1000", CRC_HEADER: format_crc(zlib.crc32(UPDATE))}
     path = f"offers/{offer.id}/output/update.safetensors?folder={place}"
     answer = coordinator.ask(site, "PUT", path, body=body(), headers=headers)
     assert (answer.status, answer.headers["Connection"]) == (204, "close")
@@ -250,7 +250,7 @@ def test_a_piece_of_work_that_is_withdrawn_meanwhile_is_refused(
         until(lambda: not coordinator.ask(site, "GET", "offers").json["work"])
         yield UPDATE[500:]
 
-    headers = {"Content-Range": "bytes 0-999/1000", CRC_HEADER: format_crc(crc32(UPDATE))}
+    headers = {"Content-Range": "bytes 0-999/1000", CRC_HEADER: format_crc(zlib.crc32(UPDATE))}
     path = f"offers/{offer.id}/output/update.safetensors?folder={place}"
     assert coordinator.ask(site, "PUT", path, body=body(), headers=headers).status == 410
 

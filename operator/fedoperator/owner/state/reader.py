@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from fedoperator.client.kube import KubeClient
-from fedoperator.client.volumes.download import ONLY
+from fedoperator.client.volumes.download import ONLY, OUTLINE
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.owner import claim_reader
@@ -32,7 +32,7 @@ COPY_INTERVAL = 30.0
 _IDLE_INTERVAL = 300.0  # a training can end without a change to any consent
 _FIRST_WAIT = 1.0
 _LEDGERS = [folder + ONLY + ",".join(spent.FILES) for folder in spent.FOLDERS]
-_FOLDERS = (log.FOLDER, *_LEDGERS, history.FOLDER, final_models.FOLDER + claim_reader.OUTLINE)
+_FOLDERS = (log.FOLDER, *_LEDGERS, history.FOLDER, final_models.FOLDER + OUTLINE)
 _MISSING = "your log, your privacy ledger, your models and which trainings have ended"
 
 

@@ -1,6 +1,5 @@
 """Describes a site's consents for the owner's page, as `fedtrain consent` and `describe` do."""
 
-import contextlib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
@@ -278,12 +277,12 @@ class Describer:
         if not self.is_live or self.root is None:
             return []
         try:
-            with contextlib.suppress(FileNotFoundError):
-                text = files.details_file(RunDir(self.root), name).read_text("utf-8", "replace")
-                return [escape.line(line) for line in text.splitlines()]
+            text = files.details_file(RunDir(self.root), name).read_text("utf-8", "replace")
+        except FileNotFoundError:
+            return ["The trial's output was deleted, as it is after a day. Try it again to see it."]
         except OSError as error:
             return [f"The trial's output cannot be read: {error.strerror}."]
-        return ["The trial's output was deleted, as it is after a day. Try it again to see it."]
+        return [escape.line(line) for line in text.splitlines()]
 
 
 def _quote(text: str) -> str:

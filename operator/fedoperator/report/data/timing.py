@@ -68,9 +68,8 @@ def spans(record: FederatedRound) -> tuple[Span, ...]:
 
 
 def _split(span: Span, first: float | None) -> list[Span]:
-    if span.phase not in ("Training", "Initialising") or first is None:
-        return [span]
-    if not span.start < first <= span.end:
+    has_pods = span.phase in ("Training", "Initialising")
+    if not has_pods or first is None or not span.start < first <= span.end:
         return [span]
     parts = [Span("Starting", span.start, first), Span(span.phase, first, span.end)]
     return [part for part in parts if part.seconds > 0]

@@ -3,13 +3,14 @@
 import asyncio
 import json
 import os
+import zlib
 from collections.abc import Callable
 from io import FileIO
 from typing import Any
 
 from aiohttp import web
 
-from fedoperator.protocol.chunks import Chunk, crc32
+from fedoperator.protocol.chunks import Chunk
 from fedoperator.sites.gateway.errors import RequestError
 
 BATCH_BYTES = 256 * 1024
@@ -86,7 +87,7 @@ def _write(file: FileIO, data: bytearray, offset: int, crc: int) -> int:
         written = 0
         while written < len(data):
             written += file.write(view[written:]) or 0
-    return crc32(data, crc)
+    return zlib.crc32(data, crc)
 
 
 def _timeout_error() -> RequestError:

@@ -6,12 +6,11 @@ folders/           a link to each folder in which an agent has run, also with --
 turns/             a ticket for each membership that waits for its turn
 """
 
-import contextlib
 import hashlib
 import os
 import re
 import secrets
-from collections.abc import Iterator
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 from fedoperator.common.errors import UsageError
@@ -84,20 +83,18 @@ def create_membership(name: str, url: str) -> Path:
     return root
 
 
-@contextlib.contextmanager
-def lock(home: Path) -> Iterator[None]:
+def lock(home: Path) -> AbstractContextManager[bool]:
     """Keep the account's other agents from starting, and from beginning a private task."""
-    with locks.hold_lock(home / ".lock"):
-        yield
+    return locks.hold_lock(home / ".lock")
 
 
 def check_place(root: Path) -> None:
     """Raise UsageError if a membership is no longer beside its ledgers, whose limit it would then
     escape. `root` has no links."""
+    if not is_membership(root):
+        return
     try:
-        if not is_membership(root) or (root / _MEMBERSHIP_FILE).read_text() == _describe_place(
-            root
-        ):
+        if (root / _MEMBERSHIP_FILE).read_text() == _describe_place(root):
             return
     except FileNotFoundError:
         pass  # the parent is not an account's folder

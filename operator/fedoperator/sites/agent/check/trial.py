@@ -317,7 +317,7 @@ class Trial:
         spec = ConsentSpec(allow=self.request.allow, give=self.request.give)
         person, private = recipe_command.find_person(spec), task.task.budget is not None
         self._findings += findings.describe_records(
-            findings.list_facts(notes),
+            notes.facts or [],
             person,
             private=private,
             shares_noise=task.task.shared_noise is not None,

@@ -10,6 +10,7 @@ from pathlib import Path
 from fedoperator.api.consent_status import NO_ROSTER
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
+from fedoperator.common.file_stamps import read_stamp
 from fedoperator.runtime import roster_terms
 from fedoperator.runtime.roster_terms import RosterTerms
 from fedoperator.sites.records.consent import blockers
@@ -35,8 +36,8 @@ class IdentityFolder:
     def __init__(self, folder: Path, *, is_invited: bool = False) -> None:
         self.folder = folder
         self.is_invited = is_invited
-        self._version = self._read_version()
-        self._roster = None if is_invited and self._version is None else self._read()
+        self._stamp = read_stamp(self.folder / ROSTER_FILE)
+        self._roster = None if is_invited and self._stamp is None else self._read()
 
     @property
     def is_optional(self) -> bool:
@@ -45,8 +46,8 @@ class IdentityFolder:
 
     def refresh(self, log: Callable[[str], None]) -> AcceptedRoster | None:
         """The roster in the folder, or the last valid one, if there has been any."""
-        if (version := self._read_version()) != self._version:
-            self._version, old = version, self._roster
+        if (stamp := read_stamp(self.folder / ROSTER_FILE)) != self._stamp:
+            self._stamp, old = stamp, self._roster
             try:
                 self._roster = self._read()
             except UsageError as error:
@@ -55,13 +56,6 @@ class IdentityFolder:
                 replaced = f" in place of {old.fingerprint}" if old else ""
                 log(f"now using the roster {self._roster.fingerprint}{replaced}")
         return self._roster
-
-    def _read_version(self) -> tuple[int, ...] | None:
-        try:
-            stats = (self.folder / ROSTER_FILE).stat()
-        except OSError:
-            return None
-        return stats.st_ino, stats.st_size, stats.st_ctime_ns
 
     def _read(self) -> AcceptedRoster:
         if missing := installation.describe_missing("--identity", "cryptography"):
