@@ -34,10 +34,11 @@ from fedtrain import contract
 from fedtrain.common.atomic import replace_file
 from fedtrain.contract import ModelRef, ParticipantTask, Role
 from fedtrain.files import model_config
+from fedtrain.files.layout import plan
 from fedtrain.files.manifest import Accepted, Manifest, Rejected
 from fedtrain.files.publication import Publication
 from fedtrain.files.schema import Schema, TensorSpec
-from fedtrain.files.tensorfile import TensorWriter, plan
+from fedtrain.files.tensorfile import TensorWriter
 
 __all__ = ["Coordinator", "coordinating", "receipt_of", "until"]
 

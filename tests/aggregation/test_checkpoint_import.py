@@ -28,9 +28,10 @@ from fedtrain.contract import (
     find_reading,
 )
 from fedtrain.errors import DataError
+from fedtrain.files.layout import plan
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.schema import Schema
-from fedtrain.files.tensorfile import TensorFile, TensorWriter, plan
+from fedtrain.files.tensorfile import TensorFile, TensorWriter
 from tests.support.digests import digest_file
 
 

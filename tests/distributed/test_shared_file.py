@@ -15,7 +15,8 @@ from fedtrain.distributed.sharded_digest import ContentMismatch, PieceHashes, jo
 from fedtrain.distributed.shared_file import SharedWriter
 from fedtrain.errors import ContractError, TryAgain
 from fedtrain.files import digest, page_cache, tensorfile
-from fedtrain.files.tensorfile import TensorFile, TensorWriter, bytes_of, plan
+from fedtrain.files.layout import dtype_name, plan
+from fedtrain.files.tensorfile import TensorFile, TensorWriter, bytes_of
 from tests.support.digests import digest_file
 from tests.support.participant.thread_ranks import Threads
 
@@ -49,7 +50,7 @@ def files(draw: Any) -> tuple[dict[str, Any], list[list[int]]]:
 
 
 def layout(arrays: dict[str, Any]) -> Any:
-    return plan((name, tensorfile.dtype_name(a), a.shape) for name, a in arrays.items())
+    return plan((name, dtype_name(a), a.shape) for name, a in arrays.items())
 
 
 @pytest.mark.usefixtures("small")

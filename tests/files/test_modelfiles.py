@@ -14,8 +14,9 @@ import safetensors
 import safetensors.numpy
 
 from fedtrain.files import modelfiles
+from fedtrain.files.layout import TensorFileError, plan
 from fedtrain.files.modelfiles import index_text, open_model, shard_name
-from fedtrain.files.tensorfile import TensorFile, TensorFileError, plan
+from fedtrain.files.tensorfile import TensorFile
 
 INDEX = "model.safetensors.index.json"
 Model = dict[str, np.ndarray[Any, Any]]

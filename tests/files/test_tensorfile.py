@@ -17,14 +17,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fedtrain.contract import TILE_BYTES
-from fedtrain.files import tensorfile
-from fedtrain.files.tensorfile import (
-    TensorFile,
-    TensorFileError,
-    TensorInfo,
-    TensorWriter,
-    plan,
-)
+from fedtrain.files.layout import TensorFileError, TensorInfo, numpy_dtype, plan
+from fedtrain.files.tensorfile import TensorFile, TensorWriter
 from tests.support.digests import digest_file
 
 DTYPES = ("F64", "F32", "F16", "BF16", "I64", "I32", "I16", "I8", "U8", "BOOL")
@@ -43,7 +37,7 @@ def some_tensors(draw: st.DrawFn) -> dict[str, tuple[str, np.ndarray]]:
         rng = np.random.default_rng(draw(st.integers(0, 2**32)))
         count = int(np.prod(shape, dtype=int))
         bits = rng.integers(0, 2 if dtype == "BOOL" else 256, count * 8, np.uint8)
-        array = bits.view(tensorfile.numpy_dtype(dtype))[:count].reshape(shape)
+        array = bits.view(numpy_dtype(dtype))[:count].reshape(shape)
         tensors[name] = dtype, array
     return tensors
 
@@ -196,7 +190,7 @@ def test_every_planned_tensor_is_aligned_to_its_item(tmp_path: Path) -> None:
         assert file.data_begin % 8 == 0
         assert writer.size == file.size
         for info in file.tensors.values():
-            assert info.begin % tensorfile.numpy_dtype(info.dtype).itemsize == 0
+            assert info.begin % numpy_dtype(info.dtype).itemsize == 0
 
 
 def a_file(header: object, data: bytes = b"") -> bytes:

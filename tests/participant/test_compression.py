@@ -19,8 +19,9 @@ from fedtrain.contract import SCRATCH_ENV, join_digest
 from fedtrain.errors import ContractError, DataError, TryAgain
 from fedtrain.files import modelfiles
 from fedtrain.files.codecs import Codec, Int2, create_codec, to_fp32, update_schema
+from fedtrain.files.layout import plan
 from fedtrain.files.schema import Schema
-from fedtrain.files.tensorfile import TensorFile, TensorWriter, plan
+from fedtrain.files.tensorfile import TensorFile, TensorWriter
 from tests.support.digests import digest_file
 
 pytestmark = pytest.mark.processes

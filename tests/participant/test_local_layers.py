@@ -304,7 +304,8 @@ def test_every_rank_is_given_the_layers_that_rank_0_kept(north: AtHome) -> None:
 
 @pytest.mark.stored
 def test_a_mask_that_an_earlier_version_kept_is_passed_over(tmp_path: Path) -> None:
-    from fedtrain.files.tensorfile import TensorFile, TensorWriter, plan
+    from fedtrain.files.layout import plan
+    from fedtrain.files.tensorfile import TensorFile, TensorWriter
 
     model = nn.Linear(1, 1)
     model.register_buffer("mask", torch.full((2,), float("-inf")))

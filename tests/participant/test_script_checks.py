@@ -388,7 +388,7 @@ def test_a_private_round_reports_nothing_and_logs_what_no_record_affects(tmp_pat
 
 
 def test_a_recipe_is_not_checked(tmp_path):
-    with recipe_reading.declare(1):
+    with recipe_reading.lowest.set(1):
         assert play(careless, tmp_path).warnings == []
     assert not list(tmp_path.rglob("checks-*"))
 

@@ -122,7 +122,7 @@ def test_one_key_gives_the_same_states_and_a_recipe_needs_none() -> None:
     for _ in range(2):
         seeds.hide(key)
         states.append(read_states())
-        with recipe_reading.declare(1):
+        with recipe_reading.lowest.set(1):
             seeds.reset(5)
         states.append(read_states())
     assert states[0] == states[2] != states[1] == states[3]

@@ -30,7 +30,8 @@ from fedtrain.contract import (
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError, DataError, ExchangeError, FedtrainError, TryAgain
 from fedtrain.files import publication, tensorfile
-from fedtrain.files.tensorfile import TensorFile, TensorWriter, plan
+from fedtrain.files.layout import plan
+from fedtrain.files.tensorfile import TensorFile, TensorWriter
 from fedtrain.models.factory import create_weights
 from fedtrain.participant import exchange_store
 from fedtrain.participant.head_start import HeadStart

@@ -192,8 +192,8 @@ def test_pieces_stay_open_up_to_the_limit_on_files(tmp_path, monkeypatch, file_l
 def test_a_file_is_hashed_again_only_after_a_change_even_one_that_keeps_its_mtime(
     tmp_path, monkeypatch
 ):
-    hashed, hash_file = [], file_digests._hash_file
-    monkeypatch.setattr(file_digests, "_hash_file", lambda p: hashed.append(p) or hash_file(p))
+    hashed, hash_file = [], file_digests.hash_start
+    monkeypatch.setattr(file_digests, "hash_start", lambda p: hashed.append(p) or hash_file(p))
     (file := tmp_path / "a").write_text("old")
 
     def digest():

@@ -10,7 +10,7 @@ def test_a_sealed_update_without_a_reading_is_named(tmp_path, monkeypatch):
     names, delta = ("east", "north", "south"), {"w": np.full(8, 0.01, np.float32)}
     one = SealedFederation(folder=tmp_path, patch=monkeypatch, names=names, shapes={"w": (8,)})
     one.train("east", delta)
-    with recipe_reading.declare(4):
+    with recipe_reading.lowest.set(4):
         one.train("north", delta)
         one.train("south", delta)
     one.gather(names)

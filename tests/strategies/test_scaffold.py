@@ -173,8 +173,9 @@ def test_a_control_variate_changes_only_with_accepted_updates(a_training: Make) 
 
 def test_a_server_state_in_shards_is_read_like_a_single_file(a_training: Make) -> None:
     from fedtrain.contract import SERVER_FILE
+    from fedtrain.files.layout import plan
     from fedtrain.files.modelfiles import INDEX_SUFFIX, index_text, shard_name
-    from fedtrain.files.tensorfile import TensorWriter, plan
+    from fedtrain.files.tensorfile import TensorWriter
 
     training = a_training(NAMES, name="SCAFFOLD", learningRate=1.0).begin(zeros())
     for name in ("a", "b"):

@@ -2,8 +2,9 @@
 
 import numpy as np
 
-from fedtrain.files.digest import Digest, new_hash
-from fedtrain.files.tensorfile import PIECE_BYTES, TensorFile, bytes_of, numpy_dtype, tensor_tiles
+from fedtrain.files.digest import Digest, new_hash, tensor_tiles
+from fedtrain.files.layout import numpy_dtype
+from fedtrain.files.tensorfile import PIECE_BYTES, TensorFile, bytes_of
 
 
 def digest_file(file: TensorFile, algorithm: str = "sha256") -> str:

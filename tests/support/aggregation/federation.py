@@ -29,10 +29,11 @@ from fedtrain.contract import (
     global_folder,
     update_folder,
 )
+from fedtrain.files.layout import dtype_name, plan
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.publication import Publication
 from fedtrain.files.schema import Kind, Schema, TensorSpec
-from fedtrain.files.tensorfile import TensorFile, TensorWriter, dtype_name, plan
+from fedtrain.files.tensorfile import TensorFile, TensorWriter
 
 Arrays = Mapping[str, np.ndarray]
 TRAINER = Path(__file__).parents[3] / "trainer"

@@ -10,7 +10,7 @@ import os
 import re
 import shutil
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import NoReturn
 
 from fedtrain.checkpoint.user_state import ALWAYS, STATE_FILE, TENSORS_FILE, State
 from fedtrain.common import file_status
@@ -76,20 +76,10 @@ class LostState(State):
         super().__init__()
         self._message = message
 
-    def __getitem__(self, name: str) -> NoReturn:
+    def _refuse(self, *_: object) -> NoReturn:
         raise DataError("StateMissing", self._message)
 
-    def __iter__(self) -> NoReturn:
-        raise DataError("StateMissing", self._message)
-
-    def __len__(self) -> NoReturn:
-        raise DataError("StateMissing", self._message)
-
-    def __contains__(self, name: object) -> NoReturn:
-        raise DataError("StateMissing", self._message)
-
-    def __setitem__(self, name: str, value: Any) -> NoReturn:
-        raise DataError("StateMissing", self._message)
+    __getitem__ = __setitem__ = __contains__ = __iter__ = __len__ = _refuse
 
 
 def build_lost_state(folder: Path, accepted: Attempt, participant: str) -> LostState | None:

@@ -27,12 +27,10 @@ _LOCAL_OPTIONS = ("nolock", "local_lock=all", "local_lock=flock", "nobrl", "loca
 
 
 @contextlib.contextmanager
-def hold_lock(
-    path: Path, *, shared: bool = False, waits: bool = True, mode: int = 0o666
-) -> Iterator[bool]:
+def hold_lock(path: Path, *, shared: bool = False, waits: bool = True) -> Iterator[bool]:
     """Lock the empty file `path`, which is created if needed, and yield what `take_lock` does."""
     access = os.O_RDONLY if shared else os.O_WRONLY
-    descriptor = os.open(path, access | os.O_CREAT, mode)
+    descriptor = os.open(path, access | os.O_CREAT, 0o666)
     try:
         yield take_lock(descriptor, path, shared=shared, waits=waits)
     finally:

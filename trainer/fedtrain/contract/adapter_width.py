@@ -6,8 +6,6 @@ from pathlib import Path
 
 from fedtrain.contract.paths import SCHEMA_FILE
 
-__all__ = ["report_width"]
-
 
 def report_width(folder: Path) -> dict[str, int]:
     """What the result of a task says about the width of the initial model in `folder`.

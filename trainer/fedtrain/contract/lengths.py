@@ -1,7 +1,5 @@
 """How many tokens of a record a recipe reads if the manifest has no `maxLength`."""
 
-__all__ = ["USUAL_LENGTH", "WHOLE_LENGTH", "is_whole_length", "limit_whole_length"]
-
 USUAL_LENGTH = 1024
 """The default with a budget, for plain text and for classifiers. With `WHOLE_LENGTH`, passes are
 still sized for rows of this length, and only longer rows cost more."""

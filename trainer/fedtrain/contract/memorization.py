@@ -5,23 +5,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, fields
 from typing import Self
 
-__all__ = [
-    "CHECKED_PARTICIPANTS",
-    "MEMORIZATION_CAVEAT",
-    "MEMORIZATION_LIMITS",
-    "MEMORIZATION_METRICS",
-    "MEMORIZATION_REMEDIES",
-    "PASSAGES_FILE",
-    "PASSAGES_HINT",
-    "SAMPLE_CAVEAT",
-    "SAMPLE_FILE",
-    "Memorization",
-    "SampleSource",
-    "add_memorization",
-    "describe_repeats",
-    "format_passages_hint",
-]
-
 
 def format_passages_hint(flags: str = "") -> str:
     """Where to read the passages. `flags` select the site, if the reader's site is known."""

@@ -4,15 +4,6 @@ from collections.abc import Mapping
 
 from fedtrain.contract.memorization import MEMORIZATION_METRICS
 
-__all__ = [
-    "GROUP_SIZE",
-    "INTERVAL_METRICS",
-    "ONLY_ALONE_RIGHT",
-    "ONLY_SHARED_RIGHT",
-    "select_scores",
-]
-
-
 ONLY_SHARED_RIGHT = "only_shared_right"
 """A metric of a recipe's baseline Alone: the number of test records that the last global model got
 right, as in `accuracy`, and the model trained alone did not. A group of records weighs more."""

@@ -2,17 +2,6 @@
 
 import signal
 
-__all__ = [
-    "ADVANCED",
-    "AGGREGATOR_THREADS",
-    "HEAD_START_SHARE",
-    "PATCH_THREADS",
-    "TIME_IS_UP",
-    "UNSAVED",
-    "choose_checkpoint_interval",
-    "limit_saving",
-]
-
 AGGREGATOR_THREADS, PATCH_THREADS = 8, 4
 """The most threads of an aggregator's pod, and of a site that applies a patch."""
 

@@ -12,15 +12,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import Any, Literal
 
-__all__ = [
-    "ARGUMENT_LIMIT",
-    "RecipeOption",
-    "merge_label_maps",
-    "name_field",
-    "name_tags",
-    "normalize_label",
-]
-
 ARGUMENT_LIMIT = 4096
 """Characters in one argument of a trainer or a consent."""
 

@@ -9,15 +9,6 @@ from typing import Any, Self
 
 from fedtrain.contract.label_counts import COUNT_LIMIT, parse_whole_count
 
-__all__ = [
-    "ANSWERS_FOLDER",
-    "CHRF_ORDERS",
-    "ROUGE_METRICS",
-    "TEXT_METRICS",
-    "TOOL_CALL_METRIC",
-    "TextCounts",
-]
-
 ROUGE_METRICS = ("rouge1", "rouge2", "rougeL")
 TEXT_METRICS = ("chrf", *ROUGE_METRICS, "accuracy", "loss", "perplexity")
 TOOL_CALL_METRIC = "tool_call_accuracy"

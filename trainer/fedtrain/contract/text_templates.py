@@ -11,20 +11,6 @@ from typing import Self
 
 from fedtrain.contract.recipes import RecipeInfo
 
-__all__ = [
-    "MAX_PLACEHOLDERS",
-    "TEMPLATE_ROLES",
-    "TextTemplate",
-    "check_templates",
-    "find_revealed_answer",
-    "has_several_fields",
-    "is_placeholder_name",
-    "list_column_roles",
-    "list_placeholders",
-    "rename_placeholders",
-    "split_renames",
-]
-
 TEMPLATE_ROLES = ("prompt", "completion", "text")
 MAX_PLACEHOLDERS = 32
 _MAX_NAME = 256

@@ -80,17 +80,12 @@ class BFloat16:
     error would cost every participant an fp32 copy of the model.
     """
 
+    unit = None
+    feedback = _BFLOAT16.feedback
+
     @property
     def document(self) -> Mapping[str, Any]:
         return {"name": "BFloat16"}
-
-    @property
-    def unit(self) -> int | None:
-        return None
-
-    @property
-    def feedback(self) -> bool:
-        return _BFLOAT16.feedback
 
     def parts(self, shape: tuple[int, ...]) -> tuple[Part, ...]:
         return (Part("", _BFLOAT16.dtype, shape),)
@@ -118,6 +113,7 @@ class Int8:
     """
 
     block: int = _INT8.block
+    feedback = _INT8.feedback
 
     @property
     def document(self) -> Mapping[str, Any]:
@@ -126,10 +122,6 @@ class Int8:
     @property
     def unit(self) -> int | None:
         return self.block
-
-    @property
-    def feedback(self) -> bool:
-        return _INT8.feedback
 
     def parts(self, shape: tuple[int, ...]) -> tuple[Part, ...]:
         blocks = -(-math.prod(shape) // self.block)
@@ -173,10 +165,11 @@ class _Packed:
     _quantizer: ClassVar[quantize.Quantizer]
     _info: ClassVar[CodecInfo]
     _scale_bounds: ClassVar[tuple[int, int]]
+    unit = quantize.BLOCK
 
     @property
-    def unit(self) -> int | None:
-        return quantize.BLOCK
+    def document(self) -> Mapping[str, Any]:
+        return {"name": type(self).__name__}
 
     @property
     def feedback(self) -> bool:
@@ -220,10 +213,6 @@ class Int4(_Packed):
     _info = CODECS["Int4"]
     _scale_bounds = quantize.INT4_SCALES
 
-    @property
-    def document(self) -> Mapping[str, Any]:
-        return {"name": "Int4"}
-
 
 @dataclass(frozen=True, slots=True)
 class Int2(_Packed):
@@ -238,10 +227,6 @@ class Int2(_Packed):
     _info = CODECS["Int2"]
     _scale_bounds = quantize.INT2_SCALES
 
-    @property
-    def document(self) -> Mapping[str, Any]:
-        return {"name": "Int2"}
-
 
 @dataclass(frozen=True, slots=True)
 class TopK:
@@ -254,6 +239,7 @@ class TopK:
 
     fraction: float = TOPK_FRACTION
     block: int = _TOPK.block
+    feedback = _TOPK.feedback
 
     @property
     def document(self) -> Mapping[str, Any]:
@@ -262,10 +248,6 @@ class TopK:
     @property
     def unit(self) -> int | None:
         return self.block
-
-    @property
-    def feedback(self) -> bool:
-        return _TOPK.feedback
 
     def parts(self, shape: tuple[int, ...]) -> tuple[Part, ...]:
         kept = (self._kept(math.prod(shape)),)

@@ -14,7 +14,8 @@ from typing import Any
 from fedtrain.common import file_status
 from fedtrain.contract import MANIFEST_FILE, RECEIPT_FILE, SCHEMA_FILE, SERVING_FILE
 from fedtrain.files import git_lfs
-from fedtrain.files.tensorfile import TensorFileError, read_text
+from fedtrain.files.layout import TensorFileError
+from fedtrain.files.tensorfile import read_text
 
 MAX_BYTES = 64 * 1024 * 1024
 """Limit for a model's text files together, in bytes; a tokenizer of 256,000 tokens takes half."""

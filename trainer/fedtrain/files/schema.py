@@ -8,7 +8,7 @@ tensors never change and are not part of updates. For an adapter, the file also 
 
 import json
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any, Literal, Self, get_args
 
 from fedtrain.files.layout import FLOATING, TensorInfo, TensorType, numpy_dtype, plan
@@ -65,16 +65,7 @@ class Schema:
         return None
 
     def to_json(self) -> str:
-        tensors = [
-            {
-                "name": tensor.name,
-                "dtype": tensor.dtype,
-                "shape": list(tensor.shape),
-                "kind": tensor.kind,
-                "aliases": list(tensor.aliases),
-            }
-            for tensor in self.tensors
-        ]
+        tensors = [asdict(tensor) for tensor in self.tensors]
         return json.dumps({"version": VERSION, "tensors": tensors}, indent=1) + "\n"
 
     @classmethod

@@ -24,32 +24,16 @@ import numpy as np
 from fedtrain.contract import TILE_BYTES
 from fedtrain.errors import is_disk_full
 from fedtrain.files import page_cache
-from fedtrain.files.digest import Digest, Hash, new_hash, tensor_tiles, tile_count
+from fedtrain.files.digest import Digest, Hash, new_hash, tensor_tiles
 from fedtrain.files.layout import (
     HEADER_LIMIT,
     Array,
     TensorFileError,
     TensorInfo,
-    dtype_name,
     encode_header,
     numpy_dtype,
     parse_header,
-    plan,
 )
-
-__all__ = [
-    "Digest",
-    "TensorFile",
-    "TensorFileError",
-    "TensorInfo",
-    "TensorWriter",
-    "dtype_name",
-    "numpy_dtype",
-    "open_regular",
-    "plan",
-    "tensor_tiles",
-    "tile_count",
-]
 
 PIECE_BYTES = 1024 * 1024
 """Number of bytes read or written at a time, so few that they are hashed in the CPU's cache."""

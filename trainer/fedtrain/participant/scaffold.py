@@ -23,11 +23,11 @@ from fedtrain.checkpoint.round_state import RoundState
 from fedtrain.common import file_status
 from fedtrain.contract import SERVER_FILE, ModelRef, split_digest
 from fedtrain.errors import TryAgain
-from fedtrain.files.digest import Digest, algorithm_of, new_hash
+from fedtrain.files.digest import Digest, algorithm_of, new_hash, tensor_tiles
 from fedtrain.files.layout import Array, TensorFileError, Tiles, plan
 from fedtrain.files.modelfiles import INDEX_SUFFIX, ModelFiles, open_model
 from fedtrain.files.schema import TensorSpec
-from fedtrain.files.tensorfile import TensorFile, TensorWriter, bytes_of, tensor_tiles
+from fedtrain.files.tensorfile import TensorFile, TensorWriter, bytes_of
 from fedtrain.log import log
 from fedtrain.models.weights import Weights
 from fedtrain.participant.exchange_store import Store

@@ -88,9 +88,7 @@ class LoaderWorkers:
         os._exit(0)  # as in torch's own handler, because the rank raises at any other code
 
 
-@functools.cache
-def _get_loader_workers() -> LoaderWorkers:
-    return LoaderWorkers()
+_get_loader_workers = functools.cache(LoaderWorkers)
 
 
 def _end_if_forked(owner: int) -> None:

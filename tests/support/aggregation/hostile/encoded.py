@@ -6,7 +6,8 @@ from typing import Any
 
 import numpy as np
 
-from fedtrain.files.tensorfile import TensorWriter, dtype_name, plan
+from fedtrain.files.layout import dtype_name, plan
+from fedtrain.files.tensorfile import TensorWriter
 
 
 def write_encoded(

@@ -38,7 +38,7 @@ class SteadyRates:
         before, self._rates = self._rates, _read(self._optimizer)
         if is_mid_step and before != self._rates:
             message = "the learning rate changed between two batches of one step"
-            raise _unsupported(f"{message}; step the scheduler only `if loader.ends_step`")
+            raise optimizer_error(f"{message}; step the scheduler only `if loader.ends_step`")
 
     def apply(self, step: int) -> contextlib.AbstractContextManager[None]:
         """Give the optimizer the rates of `step`, counted from 0, while it takes that step."""
@@ -108,7 +108,7 @@ class ReplayedRates:
     def check_not_carried(self, *, has_state: bool) -> None:
         """Raises ContractError if a schedule that cannot be held may count on in the next round."""
         if self._is_by_hand and has_state:
-            raise _unsupported(
+            raise optimizer_error(
                 "the script sets the learning rate for each batch and keeps rnd.state, so it may "
                 "carry the number of drawn people into the next round; use a torch scheduler, or "
                 "pass microbatch=1 and count a step only `if loader.ends_step`"
@@ -161,5 +161,5 @@ def _write(optimizer: Optimizer, rates: Rates) -> None:
         group.update(values)
 
 
-def _unsupported(why: str) -> ContractError:
+def optimizer_error(why: str) -> ContractError:
     return ContractError("OptimizerUnsupported", f"the optimizer of rnd.private: {why}")

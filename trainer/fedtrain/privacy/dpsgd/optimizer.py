@@ -6,6 +6,7 @@ from typing import Any
 import torch
 
 from fedtrain.errors import ContractError
+from fedtrain.privacy.dpsgd.learning_rates import optimizer_error
 from fedtrain.privacy.dpsgd.loader import PrivateLoader
 from fedtrain.privacy.dpsgd.record_gradients import take_gradients
 from fedtrain.privacy.dpsgd.steps import PrivateSteps, list_trained
@@ -37,15 +38,17 @@ class PrivateOptimizer(torch.optim.Optimizer):
     def step(self, closure: Callable[[], Any] | None = None) -> None:  # type: ignore[override]
         """Add the gradient of the last record; take the private step if the record completes it."""
         if closure is not None:
-            raise _unsupported("step() takes no closure; use an optimizer without one")
+            raise optimizer_error("step() takes no closure; use an optimizer without one")
         if "found_inf" in vars(self):
-            raise _unsupported(
+            raise optimizer_error(
                 "a GradScaler skips steps and scales gradients depending on the records; remove "
                 "it, and use bfloat16 or float32 instead of float16"
             )
         trained = self._steps.trained
         if list(map(id, list_trained(self._inner))) != list(map(id, trained)):
-            raise _unsupported("its trainable parameters changed; choose them before rnd.private")
+            raise optimizer_error(
+                "its trainable parameters changed; choose them before rnd.private"
+            )
         self._passes += 1
         self._backward_passes += any(parameter.grad is not None for parameter in trained)
         self._loader.finish_pass(take_gradients(trained))
@@ -69,8 +72,4 @@ class PrivateOptimizer(torch.optim.Optimizer):
         self._inner.load_state_dict(state_dict)
 
     def add_param_group(self, param_group: dict[str, Any]) -> None:
-        raise _unsupported("parameters cannot be added; pass all of them before rnd.private")
-
-
-def _unsupported(why: str) -> ContractError:
-    return ContractError("OptimizerUnsupported", f"the optimizer of rnd.private: {why}")
+        raise optimizer_error("parameters cannot be added; pass all of them before rnd.private")

@@ -20,6 +20,10 @@ NOTABLE_SHARE = 0.03
 """Above this share of cut records or empty answers, the owner gets a warning."""
 
 
+def format_count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
 def count_tolerated(read: int) -> int:
     """Return how many unusable records are "a few": 1 %, or up to 5 if that is at most 10 %."""
     return max(read // 100, min(5, read // 10))

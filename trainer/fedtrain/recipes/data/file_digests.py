@@ -1,5 +1,6 @@
 """Hashes the data files, each only once for as long as it stays the same."""
 
+import itertools
 import json
 import os
 import time
@@ -8,15 +9,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from blake3 import blake3
-
 from fedtrain.common import atomic, file_status
-from fedtrain.recipes.data.threads import cut_batches, map_in_threads
+from fedtrain.recipes.data.growth import hash_start
+from fedtrain.recipes.data.threads import BATCH_SIZE, map_in_threads
 
 ALGORITHM = "blake3"
 """A digest is its first 16 bytes, as `b3sum --length 16` prints them."""
 
-_BLOCK = 1 << 20
 _SETTLING_NS = 2_000_000_000
 """A file may change again without a new timestamp, within the resolution of its file system."""
 
@@ -54,10 +53,10 @@ def hash_files(
     Copying tools can keep the size and the mtime of a changed file, but not its ctime.
     """
     before, settled, digests = read_notes(notes), {}, {}
-    for batch in cut_batches(names):
+    for batch in itertools.batched(names, BATCH_SIZE, strict=False):
         now, statuses = time.time_ns(), {name: (folder / name).stat() for name in batch}
         new = [name for name in batch if before.get(name, [])[:-1] != _sign(statuses[name])]
-        results = map_in_threads(_hash_file, [folder / name for name in new])
+        results = map_in_threads(hash_start, [folder / name for name in new])
         hashed = dict(zip(new, results, strict=True))
         for name, status in statuses.items():
             digests[name] = hashed.get(name) or before[name][-1]
@@ -79,11 +78,3 @@ def read_notes(notes: Path) -> dict[str, list[Any]]:
         return {name: list(one) for name, one in json.loads(notes.read_bytes()).items()}
     except FileNotFoundError, ValueError, TypeError, AttributeError:  # All are read again.
         return {}
-
-
-def _hash_file(path: Path) -> str:
-    digest = blake3()
-    with path.open("rb") as file:
-        while block := file.read(_BLOCK):
-            digest.update(block)
-    return digest.hexdigest(16)

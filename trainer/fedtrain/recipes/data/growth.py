@@ -1,5 +1,6 @@
 """Tells lines that were appended to a file, which take nothing back, from any other change."""
 
+import sys
 from pathlib import Path
 
 from blake3 import blake3
@@ -12,7 +13,7 @@ _LAST_BREAKS = (b"\n", b"\r", b"\n\0", b"\r\0")
 _FIRST_BREAKS = (b"\n", b"\r", b"\0\n", b"\0\r")
 
 
-def hash_start(path: Path, size: int) -> str:
+def hash_start(path: Path, size: int = sys.maxsize) -> str:
     """The digest that a file had when it ended after `size` bytes. Raises OSError."""
     digest = blake3()
     with path.open("rb") as file:

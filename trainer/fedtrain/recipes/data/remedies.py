@@ -1,9 +1,7 @@
 """Words the readers' warnings and remedies, for a manifest or for the command that is running."""
 
-import contextlib
 import os
-from collections.abc import Iterator
-from contextvars import ContextVar
+from contextvars import ContextVar, Token
 from typing import Literal
 
 from fedtrain.contract import TRIAL_ENV, DataFacts, Note
@@ -30,14 +28,9 @@ def warn(source: str, text: str) -> Note:
     return mark_warning(f"{source}: {text}", DataFacts(warnings=1))
 
 
-@contextlib.contextmanager
-def for_command(command: Command) -> Iterator[None]:
+def for_command(command: Command) -> Token[Command | None]:
     """Within the block, remedies name the options of `fedtrain COMMAND`, or an owner's form."""
-    token = _command.set(command)
-    try:
-        yield
-    finally:
-        _command.reset(token)
+    return _command.set(command)
 
 
 def choose(manifest: str, **by_command: str) -> str:

@@ -1,15 +1,15 @@
 """Works on images in several threads, which helps because Pillow and BLAKE3 release the GIL."""
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from itertools import islice
 
 from fedtrain.common.limits import count_usable_cpus
 
 _MAX_THREADS = 8
 """Each may hold a decoded image of some hundred megabytes."""
-_BATCH = 64
+BATCH_SIZE = 64
+"""Enough items at a time to keep the threads busy."""
 
 
 def map_in_threads[T, Result](work: Callable[[T], Result], items: Sequence[T]) -> list[Result]:
@@ -20,10 +20,3 @@ def map_in_threads[T, Result](work: Callable[[T], Result], items: Sequence[T]) -
         return list(map(work, items))
     with ThreadPoolExecutor(threads) as pool:
         return list(pool.map(work, items))
-
-
-def cut_batches[T](items: Iterable[T]) -> Iterator[list[T]]:
-    """Enough items at a time to keep the threads busy."""
-    rest = iter(items)
-    while batch := list(islice(rest, _BATCH)):
-        yield batch

@@ -23,7 +23,7 @@ from fedtrain.recipes import catalog
 from fedtrain.recipes.data import DataOptions, Encoded, remedies
 from fedtrain.recipes.data.composition import compose_texts
 from fedtrain.recipes.data.content_report import MAX_UNKNOWN_SHARE
-from fedtrain.recipes.data.counts import Counts
+from fedtrain.recipes.data.counts import Counts, format_count
 from fedtrain.recipes.data.images import explain_to_owner
 from fedtrain.recipes.data.record_types import Location, MissingField, Record, UnusableRecord
 from fedtrain.recipes.prediction import question, rows, shuffling, unseen, workbook
@@ -176,7 +176,7 @@ def predict_file(
             if not isinstance(out, Path):
                 out.flush()
         counts = case_reader.counts
-        log(f"{counts.source}: predicted {counts.used:,} of {_count(counts.read, 'record')}")
+        log(f"{counts.source}: predicted {counts.used:,} of {format_count(counts.read, 'record')}")
         for line in case_reader.list_notes(reader.options.max_length):
             log(line)
         if not counts.used:
@@ -254,7 +254,8 @@ class _CaseReader:
     def list_notes(self, max_length: int) -> Iterator[str]:
         counts, predictor = self.counts, self._predictor
         if self._columns.image_roles and counts.used:
-            yield f"{self._with_image:,} of {_count(counts.used, 'predicted record')} had an image"
+            records = format_count(counts.used, "predicted record")
+            yield f"{self._with_image:,} of {records} had an image"
             if predictor.expects_images and not self._with_image:
                 yield remedies.mark_warning(
                     "the model was trained on images, but got none, so whatever it says about one "
@@ -266,7 +267,7 @@ class _CaseReader:
             share = f"{self._unknown / self._tokens:.0%}"
             yield f"warning: the model does not know {share} of the tokens; check the language"
         if counts.cut:
-            yield f"cut {_count(counts.cut, 'record')} at maxLength {max_length}"
+            yield f"cut {format_count(counts.cut, 'record')} at maxLength {max_length}"
         yield from predictor.scorer.describe_predictions(predictor.totals, counts.used)
         # A wholly empty column is yet to be filled, and doesn't say that no label applies.
         if not self._has_truth:
@@ -274,8 +275,4 @@ class _CaseReader:
         unscored = self._unscored
         yield from (f"not scored: {one}" for one in unscored.list_causes(unscored.skipped))
         if scored := predictor.totals["scored"]:
-            yield f"scores for {_count(scored, 'record')}: {predictor.describe_scores()}"
-
-
-def _count(number: int, noun: str) -> str:
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+            yield f"scores for {format_count(scored, 'record')}: {predictor.describe_scores()}"

@@ -5,7 +5,6 @@ a step. A hook drops the positions of prompts and padding just before that layer
 forward pass still runs, so whatever it does to its logits afterwards (scaling, capping) is kept.
 """
 
-from collections.abc import Callable
 from typing import Any
 
 import torch
@@ -15,12 +14,9 @@ from fedtrain import compat
 from fedtrain.log import log
 from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.training.batches import Batch, pad_records
-from fedtrain.recipes.training.loading import get_compute_dtype
+from fedtrain.recipes.training.loading import evaluating, get_compute_dtype
 
 _NOT_INPUTS = {"labels", "targets"}
-
-Criterion = Callable[[torch.Tensor, torch.Tensor], tuple[torch.Tensor, torch.Tensor]]
-"""A function like `score_logits`."""
 
 
 def compute_logits(model: Any, batch: Batch, head: Any) -> tuple[torch.Tensor, torch.Tensor]:
@@ -80,14 +76,12 @@ def needs_mask(model: Any) -> bool:
     """
     if compat.ATTENTION.get(model.config.get_text_config()) != "sdpa":  # the others gain nothing
         return True
-    was_training, logits = model.training, []
-    model.eval()
-    with torch.no_grad():
+    logits = []
+    with torch.no_grad(), evaluating(model):
         for padding in (0, 4):
             ids = torch.tensor([[5, 3, 1, padding, padding]], device=model.device)
             output = model(input_ids=ids, attention_mask=torch.ones_like(ids), use_cache=False)
             logits.append(output.logits[0, :3].float())
-    model.train(was_training)
     return bool(logits[0].dist(logits[1]) != 0)
 
 
@@ -103,16 +97,13 @@ def find_head(model: Any) -> Any:
         {"input_ids": [5, 3, 1], "labels": [IGNORED, 3, 1]},
     ]
     batch = {name: rows.to(model.device) for name, rows in pad_records(records).items()}
-    was_training = model.training
-    model.eval()
-    with torch.no_grad():
+    with torch.no_grad(), evaluating(model):
         try:
             found, _ = compute_logits(model, batch, head)
         except IndexError, RuntimeError, ValueError:  # the model needs the batch's shape
             found = None
         # This pass comes last, because FSDP needs a whole one to recover from one that failed.
         expected, _ = compute_logits(model, batch, None)
-    model.train(was_training)
     # Products of other shapes may round differently, by a unit in the last place or so.
     tolerance = max(1e-4, 2 * torch.finfo(get_compute_dtype(model)).eps) * expected.norm()
     if found is not None and found.shape == expected.shape and found.dist(expected) <= tolerance:

@@ -38,7 +38,6 @@ RESULT_KEYS = ("name", "tool call id")
 class MessageReader:
     """`what` names a column or a message in errors. Each method raises UnusableRecord."""
 
-    speakers = SPEAKERS
     calls = CallReader()
     part_keys: Sequence[str] = ("type",)
 
@@ -61,7 +60,7 @@ class MessageReader:
         """`read_exactly` returns the message with its own keys and numbers."""
         _check_format(message)
         speaker = read_speaker(message, what)
-        role = self.speakers.get(speaker)
+        role = SPEAKERS.get(speaker)
         if role is None:
             raise UnusableRecord(f"the role of {what} is not system, user, assistant or tool")
         turn = Turn(role, "", ignored=tuple(self.list_unread(message, speaker, role)))
@@ -109,7 +108,7 @@ class MessageReader:
         if not isinstance(value, dict):
             return False
         speaker = value.get("role") or value.get("from")
-        role = self.speakers.get(speaker.strip().lower()) if isinstance(speaker, str) else None
+        role = SPEAKERS.get(speaker.strip().lower()) if isinstance(speaker, str) else None
         return role not in (None, "tool") or {"role", "content"} <= value.keys()
 
 

@@ -8,7 +8,6 @@ from fedtrain.contract import USUAL_LENGTH
 from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.sft.encoder_decoder import add_decoder_inputs
 from fedtrain.recipes.sft.logits import (
-    Criterion,
     compute_logits,
     find_head,
     needs_mask,
@@ -31,14 +30,13 @@ class LanguageModel(LoadedModel[SFTSettings], Protocol):
 
 
 class NextTokenObjective(Objective):
-    """Steps and tests share the ways to compute logits, but each names its own `Criterion`."""
+    """Steps and tests share the ways to compute logits, and the loss of `score_logits`."""
 
     recipe: LanguageModel
 
     def __init__(self, recipe: LanguageModel) -> None:
         super().__init__(recipe)
         self.has_separate_answers = recipe.has_encoder
-        self._criterion: Criterion = score_logits
         self._head: Any = None
         self._pieces: Pieces | None = None
         self._widest_unpieced = 0
@@ -79,25 +77,23 @@ class NextTokenObjective(Objective):
             inputs = self._cache.shorten(batch)
         elif self.may_mix_rows and self._shared and self._shared.can_train:
             inputs = self._shared.join(batch)
-        losses, _ = self._score(model, inputs, self._criterion)
+        losses, _ = self._score(model, inputs)
         return sum_by_row(losses, self.count_targets(batch))
 
     def score_test(self, batch: Batch) -> tuple[torch.Tensor, torch.Tensor]:
         """`score_logits` of the learned tokens, whatever the steps minimize."""
         inputs = self._shared.join(batch) if self._shared else batch
-        return self._score(self.recipe.model, inputs, score_logits)
+        return self._score(self.recipe.model, inputs)
 
-    def _score(
-        self, model: Any, batch: Batch, criterion: Criterion
-    ) -> tuple[torch.Tensor, torch.Tensor]:
+    def _score(self, model: Any, batch: Batch) -> tuple[torch.Tensor, torch.Tensor]:
         if not self._needs_mask:
             batch = unmask_padding(batch)
         if self.has_separate_answers:
             batch = add_decoder_inputs(batch, self.recipe.model.config.decoder_start_token_id)
         width = batch.get("labels", batch["input_ids"]).shape[1]
         if self._pieces is not None and width > self._widest_unpieced:
-            return self._pieces.score(model, batch, criterion)
-        return criterion(*compute_logits(model, batch, self._head))
+            return self._pieces.score(model, batch)
+        return score_logits(*compute_logits(model, batch, self._head))
 
 
 def sum_by_row(values: torch.Tensor, counts: torch.Tensor) -> torch.Tensor:

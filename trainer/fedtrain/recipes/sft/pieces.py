@@ -15,8 +15,9 @@ from torch.utils.checkpoint import checkpoint
 from fedtrain.contract.passes import PIECE_BYTES
 from fedtrain.log import log
 from fedtrain.recipes.data import IGNORED
-from fedtrain.recipes.sft.logits import Criterion, find_targets, select_inputs
+from fedtrain.recipes.sft.logits import find_targets, score_logits, select_inputs
 from fedtrain.recipes.training.batches import Batch
+from fedtrain.recipes.training.loading import evaluating
 
 _LOGITS_PER_PIECE = PIECE_BYTES // torch.float32.itemsize
 
@@ -49,8 +50,8 @@ class Pieces:
     adjustment: Adjustment
     tokens: int
 
-    def score(self, wrapped: Any, batch: Batch, criterion: Criterion) -> tuple[Tensor, Tensor]:
-        """The result of `criterion` for the learned tokens; `wrapped` is `model`, or its DDP."""
+    def score(self, wrapped: Any, batch: Batch) -> tuple[Tensor, Tensor]:
+        """The result of `score_logits` for the learned tokens; `wrapped` is `model`, or its DDP."""
         labels = find_targets(batch)
         learned = labels != IGNORED
         targets = torch.split(labels[learned], self.tokens)
@@ -58,7 +59,7 @@ class Pieces:
 
         def score_states(_: Any, given: tuple[Tensor]) -> Tensor:
             for piece in zip(torch.split(given[0][learned], self.tokens), targets, strict=True):
-                scores.append(checkpoint(self._score_piece, criterion, *piece, use_reentrant=False))
+                scores.append(checkpoint(self._score_piece, *piece, use_reentrant=False))
             return given[0][:1, :0]  # the model continues with the logits of no token
 
         def return_scores(*_: Any) -> tuple[Tensor, ...]:
@@ -72,11 +73,9 @@ class Pieces:
             losses, wrong = wrapped(**select_inputs(batch), use_cache=False)
         return losses, wrong
 
-    def _score_piece(
-        self, criterion: Criterion, states: Tensor, targets: Tensor
-    ) -> tuple[Tensor, Tensor]:
+    def _score_piece(self, states: Tensor, targets: Tensor) -> tuple[Tensor, Tensor]:
         logits = self.head.forward(states[None])[0]  # calling the layer would run the hook again
-        return criterion(self.adjustment.apply(logits.float()), targets)
+        return score_logits(self.adjustment.apply(logits.float()), targets)
 
 
 def plan_pieces(model: Any, head: Any) -> Pieces | None:
@@ -97,13 +96,11 @@ def plan_pieces(model: Any, head: Any) -> Pieces | None:
         calls.append((len(given), logits))
         return logits.to(output.device, copy=True)[None]
 
-    was_training = model.training
-    model.eval()
-    with torch.no_grad(), head.register_forward_hook(make_up_logits, prepend=True):
+    hook = head.register_forward_hook(make_up_logits, prepend=True)
+    with hook, torch.no_grad(), evaluating(model):
         ids = torch.arange(1, 6, device=model.device)[None]
         decoder = {"decoder_input_ids": ids} if model.config.is_encoder_decoder else {}
         found = model(input_ids=ids, **decoder, use_cache=False).logits[0].float().cpu()
-    model.train(was_training)
     arguments, made_up = calls[0]
     adjustment = _fit_adjustment(made_up, found) if len(calls) == arguments == 1 else None
     if adjustment is None:

@@ -7,7 +7,7 @@ from fedtrain.contract import SERVING_FILE
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.sft.stop_tokens import make_up_answers
 from fedtrain.recipes.sft.template import write_plain_template
-from fedtrain.recipes.sft.thinking import find_default_thinking, switch_thinking_on
+from fedtrain.recipes.sft.thinking import find_default_thinking, set_thinking
 from fedtrain.recipes.training.context import TaskContext
 
 _TEMPLATE_FILE = "chat_template.jinja"
@@ -30,7 +30,7 @@ def create_serving_files(
     answers = make_up_answers(tokenizer, stops)
     if answers and (stop := answers[0][1]) != tokenizer.eos_token_id:
         facts["stopToken"] = stop
-    thoughtful = make_up_answers(switch_thinking_on(tokenizer), stops)
+    thoughtful = make_up_answers(set_thinking(tokenizer, thinks=True), stops)
     if thoughtful and "</think>" in thoughtful[0][0]:
         facts["endsThought"] = True
     if facts:

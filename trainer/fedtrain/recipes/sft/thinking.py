@@ -21,7 +21,7 @@ def apply_thinking(tokenizer: Tokenizer, thinking: str | None, *, has_encoder: b
     if on == off or has_encoder:  # The recipe gives an encoder its text without a template.
         problem = "the base model has no chat template that reads enable_thinking"
         raise ContractError("BadRecipe", f"recipe.thinking: {problem}; remove the field")
-    return _set_variable(tokenizer, THINKING[thinking])
+    return set_thinking(tokenizer, THINKING[thinking])
 
 
 def find_default_thinking(tokenizer: Tokenizer) -> bool | None:
@@ -32,12 +32,7 @@ def find_default_thinking(tokenizer: Tokenizer) -> bool | None:
     return {on: True, off: False}.get(_make_up_prompt(tokenizer))
 
 
-def switch_thinking_on(tokenizer: Tokenizer) -> Tokenizer:
-    """A copy of the tokenizer that thinks, if its template lets anybody choose."""
-    return _set_variable(tokenizer, thinks=True)
-
-
-def _set_variable(tokenizer: Tokenizer, thinks: bool) -> Tokenizer:
+def set_thinking(tokenizer: Tokenizer, thinks: bool) -> Tokenizer:
     """A copy of the tokenizer whose templates always get this value."""
     line = f"{{% set enable_thinking = {thinks} %}}\n"  # Jinja drops the line break.
     changed, source = copy.copy(tokenizer), tokenizer.chat_template
@@ -50,7 +45,7 @@ def _set_variable(tokenizer: Tokenizer, thinks: bool) -> Tokenizer:
 
 def _make_up_prompts(tokenizer: Tokenizer) -> list[str | None]:
     """The same prompt with thinking and without."""
-    return [_make_up_prompt(_set_variable(tokenizer, thinks)) for thinks in (True, False)]
+    return [_make_up_prompt(set_thinking(tokenizer, thinks)) for thinks in (True, False)]
 
 
 def _make_up_prompt(tokenizer: Tokenizer) -> str | None:

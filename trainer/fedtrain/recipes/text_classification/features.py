@@ -15,6 +15,7 @@ from fedtrain.common.silence import discard_output
 from fedtrain.log import log
 from fedtrain.privacy.dpsgd.model_snapshot import ModelSnapshot
 from fedtrain.recipes.data import TokenDataset
+from fedtrain.recipes.data.cache import write_durably
 from fedtrain.recipes.training.architectures import find_obstacle
 from fedtrain.recipes.training.batch_invariance import BatchInvariance
 from fedtrain.recipes.training.batches import Batch, Record, count_tokens, pad_records, split_batch
@@ -175,8 +176,6 @@ def _extract_all(
 
 def _write(path: Path, pieces: Iterator[NDArray[np.float32]]) -> None:
     partial = path.with_suffix(".partial")
-    with partial.open("wb") as file:
+    with write_durably(partial) as file:
         file.writelines(piece.tobytes() for piece in pieces)
-        file.flush()
-        os.fsync(file.fileno())
     partial.rename(path)

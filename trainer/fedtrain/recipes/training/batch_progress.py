@@ -28,11 +28,8 @@ def report_batches(start: int, count: int, total: int, *, weight: float) -> Iter
     """
     end = min(total, start + count)
     tracker.report(start, total)
-    token = _chunk.set(_Chunk(done=start, end=end, total=total, weight=weight))
-    try:
+    with _chunk.set(_Chunk(done=start, end=end, total=total, weight=weight)):
         yield
-    finally:
-        _chunk.reset(token)
     tracker.report(end, total)
 
 

@@ -14,6 +14,7 @@ from fedtrain.recipes.training.batches import Batch, pad_records
 from fedtrain.recipes.training.context import TaskContext
 from fedtrain.recipes.training.loading import (
     NO_CODE,
+    evaluating,
     explain_failure,
     get_compute_dtype,
     limit_length,
@@ -147,16 +148,14 @@ def check_padding(model: Any, tokenizer: Any) -> None:
     """
     ids = [n for n in range(5, 14) if n != tokenizer.pad_token_id][:8]
     rows = [{"input_ids": ids[:length], "labels": [0]} for length in (8, 3)]
-    was_training, outputs = model.training, []
-    model.eval()
+    outputs = []
     for batch in (pad_records(rows), pad_records(rows[1:])):
         inputs = select_inputs(
             {name: one.to(model.device) for name, one in batch.items()}, tokenizer
         )
-        with torch.no_grad(), _autocast(model):
+        with torch.no_grad(), evaluating(model), _autocast(model):
             last = model(**inputs)[0][-1].float()
         outputs.append(last[:3] if last.ndim > 1 else last)
-    model.train(was_training)
     tolerance = 1e-3 if get_compute_dtype(model) == torch.float32 else 0.1
     if not outputs[0].dist(outputs[1]) <= tolerance * max(1.0, outputs[1].norm()):
         problem = f"is a {model.config.model_type} model, whose output changes with padding"

@@ -4,9 +4,8 @@ The positions start at 0 in each record, which tells Transformers to keep attent
 packing changes how fast a step is, and not what it learns.
 """
 
-import contextlib
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import torch
@@ -17,6 +16,7 @@ from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.training.batches import Batch, Record, pad_records, widen_batch
 from fedtrain.recipes.training.loading import (
     count_vocabulary,
+    evaluating,
     get_logit_tolerance,
 )
 
@@ -113,7 +113,7 @@ def find_packing_obstacle(model: Any, tokenizer: Any = None) -> str | None:
     except (AttributeError, IndexError, RuntimeError, TypeError, ValueError) as error:
         obstacle = f"a packed row raised {describe_error(error)}"
     # This pass comes last, because FSDP needs a whole one to recover from one that failed.
-    with torch.no_grad(), _evaluating(model):
+    with torch.no_grad(), evaluating(model):
         ids = torch.tensor([record], device=model.device)
         alone = model(input_ids=ids, use_cache=False).logits[0].float()
     if row is None:
@@ -156,20 +156,10 @@ def _probe_row(model: Any, second: Sequence[int]) -> _Probe:
         embedded.append(output.detach().requires_grad_())
         return embedded[-1].clone()  # some models scale it in place
 
-    with _evaluating(model), model.get_input_embeddings().register_forward_hook(keep_embeddings):
+    with evaluating(model), model.get_input_embeddings().register_forward_hook(keep_embeddings):
         logits = model(**inputs, use_cache=False).logits[0, start:end].float()
     (gradient,) = torch.autograd.grad(logits.square().sum(), embedded[0])
     return _Probe(logits.detach(), bool(gradient[0, :start].any()))
-
-
-@contextlib.contextmanager
-def _evaluating(model: Any) -> Iterator[None]:
-    was_training = model.training
-    model.eval()
-    try:
-        yield
-    finally:
-        model.train(was_training)
 
 
 def describe_error(error: Exception) -> str:

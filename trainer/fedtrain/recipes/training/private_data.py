@@ -4,6 +4,7 @@ $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/data.log
 $FEDTRAIN_LEDGER/records.json, *-files.json                     for a site's agent
 """
 
+import functools
 import os
 from pathlib import Path
 from typing import Any
@@ -36,9 +37,7 @@ def prepare_openly(
     cache: Path,
 ) -> tuple[Split | None, Split | None]:
     """Like `prepare_splits`, but `DATA_LOG` gets a copy of the log, and the lines that quote."""
-
-    def write_log(line: str) -> None:
-        log_locally(task, f"round {task.round}: ", line)
+    write_log = functools.partial(log_locally, task, f"round {task.round}: ")
 
     def write_both(line: str) -> None:
         if not trial_notes.is_trial():
@@ -64,10 +63,7 @@ def prepare_privately(
     cache: Path,
 ) -> tuple[Split | None, Split | None]:
     """Like `prepare_splits`, but counts, file names and line numbers go to `DATA_LOG` only."""
-
-    def write_log(line: str) -> None:
-        log_locally(task, f"round {task.round}: ", line)
-
+    write_log = functools.partial(log_locally, task, f"round {task.round}: ")
     file = round_state.participant_folder(task) / DATA_LOG
     try:
         with discard_output():

@@ -12,7 +12,7 @@ from fedtrain.recipes.data.columns import Columns
 from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.data.images import Image
 from fedtrain.recipes.data.record_types import Record, UnusableRecord
-from fedtrain.recipes.data.threads import cut_batches
+from fedtrain.recipes.data.threads import BATCH_SIZE
 from fedtrain.recipes.sft.encoder import ExampleEncoder
 from fedtrain.recipes.sft.images.decoding import load_pixels
 from fedtrain.recipes.sft.images.processor import Processor
@@ -60,7 +60,7 @@ class ImageEncoder(ExampleEncoder):
         self, records: Iterable[tuple[str, Record]], columns: Columns
     ) -> Iterator[tuple[str, Record]]:
         assert isinstance(self.reader, ImageReader)
-        for batch in cut_batches(records):
+        for batch in itertools.batched(records, BATCH_SIZE, strict=False):
             # The processor remembers what it has found out about each size.
             yield from self.reader.open_ahead(batch, columns, self._processor.expand)
 
