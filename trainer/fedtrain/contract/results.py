@@ -5,13 +5,14 @@ import enum
 import errno
 import json
 import re
+import statistics
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
 
-from fedtrain.contract.adapter_width import report_width
 from fedtrain.contract.counts import find_counts_file
+from fedtrain.contract.paths import SCHEMA_FILE
 from fedtrain.contract.result_warnings import WARNING_KEY
 from fedtrain.contract.roles import Product, Role
 from fedtrain.contract.tasks import omit_new_fields
@@ -223,3 +224,19 @@ class Message:
             message=str(document.get("message", "")),
             result=result if isinstance(result, dict) else {},
         )
+
+
+def report_width(folder: Path) -> dict[str, int]:
+    """What the result of a task says about the width of the initial model in `folder`.
+
+    It is read from the adapter, because the operator sees neither the model nor its config.
+
+    The width is the usual number of inputs of a layer with LoRA, and thus the hidden size. A model
+    without LoRA has none. Neither has a damaged one, which the next task that reads it refuses.
+    """
+    try:
+        tensors = json.loads((folder / SCHEMA_FILE).read_bytes())["tensors"]
+        inputs = [int(one["shape"][1]) for one in tensors if ".lora_A." in one["name"]]
+    except OSError, ValueError, TypeError, LookupError, OverflowError, RecursionError:
+        return {}
+    return {"width": statistics.median_low(inputs)} if inputs else {}

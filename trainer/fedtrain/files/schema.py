@@ -7,8 +7,9 @@ tensors never change and are not part of updates. For an adapter, the file also 
 """
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass
+from fnmatch import fnmatchcase
 from typing import Any, Literal, Self, get_args
 
 from fedtrain.files.layout import FLOATING, TensorInfo, TensorType, numpy_dtype, plan
@@ -92,3 +93,9 @@ def _parse_spec(entry: dict[str, Any]) -> TensorSpec:
         kind=entry["kind"],
         aliases=tuple(entry["aliases"]),
     )
+
+
+def is_exchanged(name: str, include: Sequence[str], exclude: Sequence[str]) -> bool:
+    """Whether a tensor is exchanged: `include` is empty or matches it, and `exclude` does not."""
+    included = not include or any(fnmatchcase(name, pattern) for pattern in include)
+    return included and not any(fnmatchcase(name, pattern) for pattern in exclude)

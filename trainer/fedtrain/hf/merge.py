@@ -43,19 +43,23 @@ from fedtrain.files import (
     hub_download,
     model_history,
     older_readers,
-    prediction_layers,
 )
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE, MERGEABLE_QUANTIZATIONS
 from fedtrain.files.layout import TensorFileError
 from fedtrain.files.lora_pairs import CONFIG_FILE
 from fedtrain.files.manifest import Manifest
+from fedtrain.files.model_config import drop_absent
 from fedtrain.files.modelfiles import open_model
 from fedtrain.files.tensorfile import read_text
 from fedtrain.hf import base_tokenizer
 from fedtrain.hf.merge_blocks import BlockMerger
-from fedtrain.hf.merge_method import choose_method, read_quantization, read_trained_config
+from fedtrain.hf.merge_method import (
+    choose_conversions,
+    choose_method,
+    read_quantization,
+    read_trained_config,
+)
 from fedtrain.hf.merge_plan import MergePlan, find_different
-from fedtrain.hf.tensor_names import choose_conversions
 from fedtrain.models.frozen_parameters import find_base_parameters, take_fingerprint
 
 _PREFIX = "base_model.model."
@@ -151,7 +155,7 @@ def _rewrite_config(out: Path) -> None:
     config = out / "config.json"
     texts = older_readers.rewrite_texts({config.name: config.read_text(encoding="utf-8")})
     with open_model(out) as files:
-        text = prediction_layers.drop_absent(texts[config.name], files.tensors)
+        text = drop_absent(texts[config.name], files.tensors)
     config.write_text(text, encoding="utf-8")
 
 

@@ -9,8 +9,7 @@ from collections.abc import Collection, Mapping, Sequence
 from fnmatch import fnmatchcase
 
 from fedtrain.errors import ContractError
-from fedtrain.files.name_patterns import is_exchanged
-from fedtrain.files.schema import Schema
+from fedtrain.files.schema import Schema, is_exchanged
 from fedtrain.models.weights import Weights, WrappedWeights
 from fedtrain.optim.proximal import Proximal
 

@@ -22,12 +22,12 @@ from fedtrain.contract import (
     report_width,
 )
 from fedtrain.errors import DataError
-from fedtrain.files import codecs, model_config, model_history, name_patterns
+from fedtrain.files import codecs, model_config, model_history
 from fedtrain.files.layout import FLOATING, Array, TensorFileError, TensorInfo, numpy_dtype
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import ModelFiles, open_model
 from fedtrain.files.publication import Publication, read_receipt
-from fedtrain.files.schema import Kind, Schema, TensorSpec
+from fedtrain.files.schema import Kind, Schema, TensorSpec, is_exchanged
 from fedtrain.files.tensorfile import PIECE_BYTES, TensorWriter
 
 _WRAPPERS = ("module.", f"{compat.COMPILED_MODULE.name}.")
@@ -62,7 +62,7 @@ def _publish(task: ImportTask, folder: Path, algorithm: str) -> str:
             schema = Schema.from_specs(
                 _infer_spec(name, info)
                 for name, info in sources.items()
-                if name_patterns.is_exchanged(name, task.include, task.exclude)
+                if is_exchanged(name, task.include, task.exclude)
             )
             if not any(spec.kind == "parameter" for spec in schema.tensors):
                 what = "" if len(schema.tensors) == len(model.tensors) else " that is exchanged"

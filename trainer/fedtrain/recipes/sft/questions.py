@@ -1,4 +1,4 @@
-"""What a record asks a model to generate, and where its tool calls are.
+"""What a record asks a model to generate, where its tool calls are, and the text of a reply.
 
 The token cache keeps both in the record's `extra`: whether the record was cut, the number of calls,
 three numbers for each call, and then any question.
@@ -9,9 +9,11 @@ from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 from fedtrain.recipes.data import IGNORED, Row
+from fedtrain.recipes.data.encoding import Tokenizer
 from fedtrain.recipes.data.images import Image
 from fedtrain.recipes.data.record_types import UnusableRecord
 from fedtrain.recipes.sft.calls import CallSpan
+from fedtrain.recipes.sft.template import Frame
 from fedtrain.recipes.sft.turns import Example, Turn
 
 
@@ -96,3 +98,24 @@ def read_question(record: Mapping[str, Any]) -> Question:
 
 def read_prompt(record: Mapping[str, Any]) -> Prompt:
     return Prompt(tuple(read_question(record).prompt), tuple(record.get("images", ())))
+
+
+class ReplyDecoder:
+    """Leaves out special tokens, and what the template or a thought puts before the reply."""
+
+    def __init__(self, tokenizer: Tokenizer, frame: Frame) -> None:
+        self._tokenizer, self._frame = tokenizer, frame
+        self._skipped = {
+            number
+            for number, token in tokenizer.added_tokens_decoder.items()
+            if token.special and not frame.is_marker(token.content)
+        }
+
+    def decode(self, ids: Sequence[int]) -> str:
+        text = self._tokenizer.decode([n for n in ids if n not in self._skipped])
+        return self._frame.find_reply(self.skip_reasoning(text), is_generated=True).strip()
+
+    def skip_reasoning(self, text: str) -> str:
+        """gpt-oss reasons in a channel before that of the reply."""
+        lead = self._frame.lead
+        return text[text.index(lead) :] if lead.strip() and lead in text else text

@@ -2,5 +2,5 @@
 
 Every format becomes a text with entities at character offsets: `conll` and `tags` read tagged
 tokens, and `spans` and `offsets` read annotated texts. `windows` tokenizes and labels that text,
-and `guesses` finds entities as Transformers' pipeline does.
+and `scorer` finds entities as Transformers' pipeline does.
 """

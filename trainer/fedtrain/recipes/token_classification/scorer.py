@@ -1,17 +1,17 @@
 """Finds a record's entities, of which one is right if its start, its end and its kind are."""
 
+import statistics
 import unicodedata
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
-from typing import Any, Protocol
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, NamedTuple, Protocol
 
 from fedtrain.contract import LabelCounts
 from fedtrain.recipes.token_classification.encoder import unpack_extra
 from fedtrain.recipes.token_classification.entities import Entity
-from fedtrain.recipes.token_classification.guesses import Guess, find_entities
 from fedtrain.recipes.token_classification.objective import TagObjective, compute_cross_entropy
 from fedtrain.recipes.token_classification.settings import TaggerSettings
-from fedtrain.recipes.token_classification.windows import WordClass
+from fedtrain.recipes.token_classification.windows import Word, WordClass
 from fedtrain.recipes.training.batches import Batch, Record
 from fedtrain.recipes.training.loaded_model import LoadedModel
 from fedtrain.recipes.training.scorer import Case, Scorer, Totals
@@ -87,3 +87,59 @@ def _count_composed(text: str) -> list[float]:
             before, cluster = int(counts[-1]), unicodedata.normalize("NFC", character)
         counts.append(before + sum(not one.isspace() for one in cluster))
     return counts
+
+
+class Guess(NamedTuple):
+    """A word's most likely class."""
+
+    word: Word
+    chosen: WordClass
+    probability: float
+
+
+class _Found(NamedTuple):
+    entity: Entity
+    raw_start: int
+    raw_end: int
+    probability: float
+
+    @property
+    def rank(self) -> tuple[int, float]:
+        return self.raw_end - self.raw_start, self.probability
+
+
+def find_entities(windows: Sequence[Sequence[Guess]]) -> set[Entity]:
+    """Return the entities of a text, whose offsets don't count white space.
+
+    It makes them of the predicted classes as Transformers' pipeline does.
+
+    Where windows disagree, the longer entity wins, and then the more likely one.
+    """
+    found = [one for guesses in windows for one in _group_words(guesses)]
+    if len(windows) > 1:
+        found = _merge_overlapping(found)
+    return {one.entity for one in found if one.entity.start < one.entity.end}
+
+
+def _group_words(guesses: Iterable[Guess]) -> Iterator[_Found]:
+    runs: list[list[Guess]] = []
+    for guess in guesses:
+        if not runs or guess.chosen.begins or guess.chosen.kind != runs[-1][-1].chosen.kind:
+            runs.append([])
+        runs[-1].append(guess)
+    for run in runs:
+        first, last, kind = run[0].word, run[-1].word, run[0].chosen.kind
+        if kind is not None:
+            probability = statistics.fmean(guess.probability for guess in run)
+            entity = Entity(first.start, last.end, kind)
+            yield _Found(entity, first.raw_start, last.raw_end, probability)
+
+
+def _merge_overlapping(found: Iterable[_Found]) -> list[_Found]:
+    kept: list[_Found] = []
+    for one in sorted(found, key=lambda one: one.raw_start):
+        if not kept or one.raw_start >= kept[-1].raw_end:
+            kept.append(one)
+        elif one.rank > kept[-1].rank:
+            kept[-1] = one
+    return kept
