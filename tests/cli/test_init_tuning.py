@@ -22,16 +22,22 @@ def test_a_head_takes_as_many_steps_on_a_small_table_and_reads_all_of_a_large_on
     assert large >= 10**6
 
 
-@pytest.mark.parametrize(("recipe", "epochs"), [("TokenClassification", 3), ("SFT", 1)])
-def test_a_slow_recipe_repeats_a_small_table_and_stops_early_on_a_large_one(recipe, epochs):
+@pytest.mark.parametrize(
+    ("recipe", "epochs", "size"), [("TokenClassification", 3, 800), ("SFT", 1, 400)]
+)
+def test_a_slow_recipe_repeats_a_small_table_and_stops_early_on_a_large_one(recipe, epochs, size):
     assert count_seen(recipe, [10, 10]) > 10 * epochs
-    assert count_seen(recipe, [400, 200]) == 400 * epochs
+    assert count_seen(recipe, [size, size // 2]) == size * epochs
     assert count_seen(recipe, [10**4] * 2) == round(count_seen(recipe, [10**6] * 2)) < 10**4
 
 
 @pytest.mark.parametrize("records", [[20, 5], [480, 120, 60], [640, 64], [10**5, 60]])
 def test_a_tagger_counts_epochs_so_that_its_members_count_equally(records):
     assert 0 < choose_tuning("TokenClassification", records, None)["recipe"]["epochs"] <= 1
+
+
+def test_a_tagger_with_few_records_trains_long_enough_for_its_smallest_member():
+    assert count_seen("TokenClassification", [480, 120, 60]) > 6 * 480
 
 
 @pytest.mark.parametrize("rounds", [3, 4, 5, 8, 12, 31])

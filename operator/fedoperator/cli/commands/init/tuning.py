@@ -170,9 +170,10 @@ def _tune_head(records: Sequence[int]) -> dict[str, Any]:
 
 
 def _tune_tagging(records: Sequence[int]) -> dict[str, Any]:
-    """Three epochs on all weights, because a head alone finds few entities."""
+    """Three epochs on all weights, because a head alone finds few entities. Small files get more,
+    or an entity that only a small participant has is not learned."""
     batch = 16
-    epochs = min(1, _choose_epochs(records, batch=batch, most_steps=20))
+    epochs = min(1, _choose_epochs(records, batch=batch, fewest_steps=8, most_steps=20))
     recipe: dict[str, Any] = {"epochs": _round_down(epochs, digits=3), "batchSize": batch}
     recipe |= {"learningRate": _TAGGER_RATE, "schedule": "Linear", "warmup": 0.1}
     return {"rounds": 12, "recipe": recipe}
@@ -181,7 +182,7 @@ def _tune_tagging(records: Sequence[int]) -> dict[str, Any]:
 def _tune_generation(records: Sequence[int]) -> dict[str, Any]:
     """One epoch of LoRA, a few on a small file, or a brief trial on a large one."""
     rounds, batch = _GENERATION_ROUNDS, 8
-    epochs = _choose_epochs(records, batch=batch, most_steps=10)
+    epochs = _choose_epochs(records, batch=batch, fewest_steps=4, most_steps=10)
     recipe = {"epochs": limit_epochs(epochs, rounds), "batchSize": batch}
     return {
         "rounds": rounds,
@@ -190,12 +191,14 @@ def _tune_generation(records: Sequence[int]) -> dict[str, Any]:
     }
 
 
-def _choose_epochs(records: Sequence[int], *, batch: int, most_steps: int) -> float:
+def _choose_epochs(
+    records: Sequence[int], *, batch: int, fewest_steps: int, most_steps: int
+) -> float:
     """A round of a quarter of an epoch, unless that is too short to learn or too long for a CPU.
 
     With equal steps instead, a small participant would repeat its records, and count for less.
     """
-    epochs, fewest_steps = 0.25, 4
+    epochs = 0.25
     mean = max(1, statistics.mean(records))
     steps = epochs * mean / batch
     if fewest_steps <= steps <= 1.25 * most_steps:  # A few more steps are worth a whole epoch.
