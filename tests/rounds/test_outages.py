@@ -142,6 +142,10 @@ def test_random_histories_end_without_training_a_finished_task_again():
     assert counts["late while the round could go on"] > 0
 
 
+def test_a_sampled_site_whose_line_breaks_as_it_starts_keeps_its_task():
+    assert History(116).run()["Succeeded"] == 1
+
+
 @pytest.mark.release
 def test_a_thousand_random_histories_end_without_training_a_finished_task_again():
     counts = sum((History(seed).run() for seed in range(1000)), Counter())
