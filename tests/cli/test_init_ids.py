@@ -105,6 +105,16 @@ def test_swapped_files_give_nobody_a_fresh_ledger(init, private, people):
     assert not Path("second").exists()
 
 
+@pytest.mark.promise
+def test_swapped_files_are_known_after_a_training_on_other_records(init, private):
+    for name in ("north", "south"):
+        export(name, range(40), about=f"february in the {name}")
+    init(*private, "--from=first", "--ids=own", "--out=second")
+    export("north", range(40), about="south")
+    export("south", range(40), about="north")
+    assert "swapped" in init(*private, "--from=second", "--ids=own", "--out=third", code=1)
+
+
 def test_a_few_equal_records_are_no_swap(init, private):
     rows = [
         {

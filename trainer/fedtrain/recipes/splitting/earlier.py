@@ -63,15 +63,12 @@ class EarlierRecords:
         self.participants: set[str] = set()
         self.reused: dict[tuple[str, str], None] = {}
         self.moved: dict[tuple[str, str], set[bytes]] = defaultdict(set)
-        self._homes: dict[bytes, str] = {}  # by `Identity.whole`
 
     def add(self, record: Identity, participant: str, *, is_test: bool) -> None:
-        if is_test:
-            for key in (record.whole, *record.keys):
+        for key in (record.whole, *record.keys):
+            if is_test:
                 self._tested[key].append(participant)
-        else:
-            self._homes[record.whole] = participant
-            for key in record.keys:
+            else:
                 self._add_trained(key, participant)
 
     def _add_trained(self, key: bytes, participant: str) -> None:
@@ -100,10 +97,11 @@ class EarlierRecords:
 
     def note_move(self, record: Identity, participant: str) -> None:
         """A text that the participant has trained on too may just be a common one."""
-        home = self._homes.get(record.whole)
+        homes = self._trained.get(record.whole, [])
         by_content = _look_up(self._trained, record)[1:]
-        if home and home != participant and not any(participant in one for one in by_content):
-            self.moved[participant, home].add(record.whole)
+        if not any(participant in trainers for trainers in (homes, *by_content)):
+            for home in homes:
+                self.moved[participant, home].add(record.whole)
 
     def read_learned(self, data: Path) -> None:
         """Add what the predecessors of the project with this data have trained on."""
