@@ -79,8 +79,9 @@ def train_mounted(disks, name, **spec):
     return status["globalModel"]["digest"]
 
 
-def lose_hub_at_the_gate(name, members):
-    """Let the members finish round 2 while no hub can run, and then allow the next one."""
+def lose_hub_at_the_gate(name, members, evicted=0):
+    """Let the members finish round 2 while no hub can run, delete `evicted` of their pods, and then
+    allow the next hub."""
 
     def find_waiting():
         running = e2e.pods(name, "fedtrain.dev/role=train")
@@ -103,6 +104,8 @@ def lose_hub_at_the_gate(name, members):
                 lambda pod=pod: "cannot transfer" in stack.kubectl("logs", "-n", NAMESPACE, pod),
                 pause=1,
             )
+        for pod in waiting[:evicted]:
+            stack.kubectl("delete", "pod", pod, "-n", NAMESPACE)
 
 
 @pytest.fixture(scope="module")
@@ -128,7 +131,7 @@ def test_with_secure_aggregation(disks):
         assert finish(name) == expected
 
 
-def test_a_budget_is_charged_once_although_the_hub_is_lost(disks):
+def test_a_budget_is_charged_once_although_the_hub_and_a_pod_are_lost(disks):
     participants = [{"name": n, "scratch": {"claimName": f"ledger-{n}"}} for n in e2e.NAMES[:2]]
     for one in participants:
         e2e.create_claim(one["scratch"]["claimName"], DISK)
@@ -142,7 +145,7 @@ def test_a_budget_is_charged_once_although_the_hub_is_lost(disks):
         quorum={"minimum": 2},
     )
     stack.apply(place(training, disks.nodes))
-    lose_hub_at_the_gate("private", members=2)
+    lose_hub_at_the_gate("private", members=2, evicted=1)
     finish("private")
     for one in participants:
         ledger = e2e.find_folder(one["scratch"]["claimName"]) / "privacy/ledger.json"
