@@ -267,8 +267,7 @@ async def test_a_status_wiped_by_hand_still_knows_the_best_model_and_how_long_ag
     await harness.api.request("PUT", path, {**await harness.training(), "status": {}})
     await harness.settle()
     after = await harness.status()
-    assert "startedWith" not in after, "the rounds do not say which release began the training"
-    unknown = ("startedAt", "startedWith", "conditions", "activity")
+    unknown = ("startedAt", "conditions", "activity")
     assert {k: after[k] for k in after if k not in unknown} == {
         k: before[k] for k in before if k not in unknown
     }

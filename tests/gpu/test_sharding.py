@@ -23,9 +23,9 @@ def watch(layer, given):
     if isinstance(layer, torch.nn.Linear):
         seen.add(f"<{layer.weight.dtype} on {given[0].device.type}>")
 
-def note_piece(self, criterion, states, targets, score=pieces.Pieces._score_piece):
+def note_piece(self, states, targets, score=pieces.Pieces._score_piece):
     seen.add(f"<piece of {len(states)}>")
-    return score(self, criterion, states, targets)
+    return score(self, states, targets)
 
 def note_step(optimizer, *_):
     seen.update(f"<step in {p.dtype}>" for group in optimizer.param_groups for p in group["params"])

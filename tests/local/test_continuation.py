@@ -50,7 +50,8 @@ def test_sealed_adapters_continue_with_one_new_field(tmp_path):
     shutil.rmtree(tmp_path / "runs/first-out")
     assert ended(tmp_path, "models", "verify", "runs/second-out", "--roster=roster.json")[0] == 0
     assert ended(tmp_path, "export", "runs/second-out", "exported")[0] == 0
-    assert f"| first | 1 | {model.digest} | none |" in (tmp_path / "exported/README.md").read_text()
+    card = (tmp_path / "exported/README.md").read_text()
+    assert f"| first | 1 | a, b, c | {model.digest} | none |" in card
 
 
 @pytest.mark.release

@@ -35,4 +35,4 @@ def test_a_stored_model_is_scored_at_each_participant(federation, tmp_path, caps
 
     federation.change(rounds=2)
     refused = federation.run(claim)
-    assert (refused.returncode, "from or to 0" in refused.stderr) == (1, True)
+    assert (refused.returncode, "has succeeded" in refused.stderr) == (1, True)

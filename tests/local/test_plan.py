@@ -53,6 +53,7 @@ FEDERATIONS: dict[str, dict[str, Any]] = {
         "selection": {"fraction": 0.5, "minimum": 2, "seed": 3},
         "keep": {"last": 2, "updates": 1},
         "evaluation": {"every": 2},
+        "exchange": {"size": "1Gi", "access": "Mounted"},  # as in every local run
     },
     "int8, server state, shards and a layer at home, all kept": {
         "rounds": 2,

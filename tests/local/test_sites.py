@@ -155,7 +155,7 @@ def test_describe_says_why_a_site_waits_and_its_work_continues_while_the_coordin
     sites.wait_for_reason("ConsentMissing")
     assert main.main(["describe", str(sites.federation.out)]) == 0
     rows = [line.split() for line in capsys.readouterr().out.splitlines()]
-    assert ["1", "b", "ConsentMissing", "nobody", "has", "answered"] in rows
+    assert ["1", "b", "ConsentMissing", "0", "nobody", "has", "answered"] in rows
     offer = sites.federation.out / "children" / "linear-train-1-b-1" / "offer.json"
     before = offer.read_text()
     process.kill()

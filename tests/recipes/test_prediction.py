@@ -9,6 +9,7 @@ import unicodedata
 import openpyxl
 import pytest
 
+from fedtrain import contract
 from fedtrain.contract import RECIPE_FILE, WHOLE_LENGTH
 from fedtrain.recipes.prediction import program
 from fedtrain.recipes.prediction.rows import inherit_encoding
@@ -46,6 +47,7 @@ def ask(predict, model, question, *flags, code=0):
 def compare_with_run(site, predict, truth):
     """Check the scores, and return the predictions, which must not depend on the truth."""
     reported, tests = evaluate(site), site.data / "test.jsonl"
+    reported.pop(contract.GROUP_SIZE, None)  # it is no score, and only widens a verdict's interval
     printed = predict(site.out, tests)
     assert predict.scores == pytest.approx(reported, rel=1e-5)
     assert f"loss {predict.scores['loss']:.4g}" in printed.err

@@ -89,9 +89,9 @@ def test_a_cpu_saves_memory_only_on_the_long_record_and_learns_all_of_it(site):
     site.run(chosen)
     passes, pieced, score = watch_passes(site.patch), [], Pieces.score
 
-    def watch(pieces, model, batch, criterion):
+    def watch(pieces, model, batch):
         pieced.append(batch["input_ids"].shape)
-        return score(pieces, model, batch, criterion)
+        return score(pieces, model, batch)
 
     site.patch.setattr(Pieces, "score", watch)
     site.run(default)

@@ -149,7 +149,9 @@ report(read=sorted(sitecustomize.variables_read), gpu_calls=sitecustomize.gpu_ca
     report = forks.start(code).read_report()
     assert "HF_HUB_OFFLINE" in report["read"]
     assert report["gpu_calls"] == []
-    assert set(filter(is_task_variable, report["read"])) == {"FEDTRAIN_LOCAL", "FEDTRAIN_PROGRAM"}
+    # `import fedtrain` looks for a task only for pools before the loop, which no recipe starts.
+    harmless = {"FEDTRAIN_LOCAL", "FEDTRAIN_PROGRAM", "FEDTRAIN_TASK"}
+    assert set(filter(is_task_variable, report["read"])) == harmless
 
 
 LINGERS = """

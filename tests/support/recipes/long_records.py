@@ -21,11 +21,11 @@ def watch_passes(patch, name="input_ids"):
     """A list that gets each pass's shape, made up or not, and whether it is checkpointed."""
     passes, score = [], NextTokenObjective._score
 
-    def watch(objective, model, batch, criterion):
+    def watch(objective, model, batch):
         layers = objective.recipe.model.modules()
         recomputes = any(vars(layer).get("gradient_checkpointing") for layer in layers)
         passes.append((tuple(batch[name].shape), recomputes))
-        return score(objective, model, batch, criterion)
+        return score(objective, model, batch)
 
     patch.setattr(NextTokenObjective, "_score", watch)
     return passes
