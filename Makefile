@@ -211,7 +211,11 @@ SHARES = tests/shares
 OTHER_IMPLEMENTATIONS = $(addprefix tests/strategies/test_against_,byzfl.py flower.py)
 TOOLS = tests/benchmarks tests/devcluster tests/soak
 GANG = tests/controller/test_gang_scheduling.py
-LONG = tests/sites/test_tutorial.py tests/recipes/test_forked_runs.py # each case takes minutes
+# These have cases of over a minute, and none that is about privacy or a stored format.
+LONG = tests/hf/test_example_scripts.py tests/sealing/test_slow_site.py \
+	$(addprefix tests/sites/test_,base_model_runs.py best_result_runs.py killed.py tutorial.py) \
+	$(addprefix tests/recipes/test_,epoch_runs.py example.py forked_runs.py new_recipe.py) \
+	$(addprefix tests/recipes/test_,tagging_runs.py text_classification_runs.py)
 NOT_WEEKLY = $(addprefix --ignore=,$(SHARES) $(OTHER_IMPLEMENTATIONS) $(TOOLS) $(GANG) $(LONG))
 # On a real cluster it is the other way round, and only these files' release tests are in the gate.
 GATE_CLUSTER = tests/e2e/test_readme.py tests/e2e/test_released_upgrade.py
