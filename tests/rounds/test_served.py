@@ -62,7 +62,11 @@ def test_a_full_volume_blocks_the_training_while_the_members_keep_their_updates(
 @pytest.mark.promise
 @pytest.mark.parametrize("pods", ["PerRound", "Resident"])
 @pytest.mark.parametrize("number", [1, 2])
-def test_a_pod_that_is_evicted_without_a_hub_leaves_its_attempt_to_the_next_pod(pods, number):
+@pytest.mark.parametrize("end", [(Failure.FREE, "Disrupted"), (Failure.COUNTED, "Terminated")])
+@pytest.mark.parametrize("is_hub_back", [False, True])
+def test_a_pod_that_is_stopped_without_a_hub_leaves_its_attempt_to_the_next_pod(
+    pods, number, end, is_hub_back
+):
     """Only the same attempt can send the update on the scratch claim, and so is not charged."""
     cluster = start(pods=pods).in_round(number)
     north, south = cluster.active_tasks(Role.TRAIN)
@@ -71,9 +75,11 @@ def test_a_pod_that_is_evicted_without_a_hub_leaves_its_attempt_to_the_next_pod(
     evicted = cluster.job_for(north)
     cluster.settle().jobs.pop(cluster.hub)
     cluster.settle().advance_time(minutes=15)
-    SimulatedCluster.fail(cluster, evicted, Failure.FREE, "Disrupted")
+    if is_hub_back:  # the operator sees both at once
+        cluster.mark_ready(*cluster.active_tasks(Role.PREPARE))
+    SimulatedCluster.fail(cluster, evicted, *end)
     del cluster.finished[evicted]  # the next pod need not end the same way
-    cluster.settle().advance_time(minutes=15)
+    cluster.settle().advance_time(minutes=1 if is_hub_back else 15)
     cluster.in_round(number + 1)
     accepted = [(task.state, task.attempt) for task in cluster.round(number).status.participants]
     assert accepted == [("Accepted", 1)] * 2

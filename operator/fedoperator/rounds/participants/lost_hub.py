@@ -20,8 +20,16 @@ def holds_up(context: Context, task: TaskStatus) -> bool:
 def keeps_attempt(context: Context, task: TaskStatus, job: WorkloadStatus) -> bool:
     """Whether a failed Job is made again. Its pod may have left an update on the scratch claim,
     which only the same attempt can send without training, and so without spending a budget."""
-    is_served = context.spec.exchange.is_served
-    return is_served and job.failure is Failure.FREE and holds_up(context, task)
+    has_waited = holds_up(context, task) or task.reason == HUB_AWAY
+    # The hub may be back before the Job is gone.
+    return was_stopped(context, job) and (has_waited or job.deleting)
+
+
+def was_stopped(context: Context, job: WorkloadStatus) -> bool:
+    """Whether a served participant's Job has failed because its pod was evicted or deleted."""
+    is_deleted = job.problem is not None and job.problem.reason == "Terminated"
+    is_stopped = job.failure is Failure.FREE or is_deleted
+    return is_stopped and context.spec.exchange.is_served and bool(job.key.participant)
 
 
 def track(context: Context, before: TaskStatus, task: TaskStatus) -> TaskStatus:
