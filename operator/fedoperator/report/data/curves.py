@@ -2,6 +2,7 @@
 
 import math
 import statistics
+import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from operator import attrgetter
@@ -169,8 +170,8 @@ def build_curve(
 
 
 def finite(value: float | None) -> float | None:
-    """Return `value`, or None if `value` is infinite or NaN, because JSON has no such numbers."""
-    return value if value is not None and math.isfinite(value) else None
+    """Return `value`, or None if it is NaN or too large for a float, as a page can't read those."""
+    return value if value is not None and abs(value) <= sys.float_info.max else None
 
 
 def _metric_values(tasks: Iterable[TaskStatus], name: str) -> dict[str, float]:
