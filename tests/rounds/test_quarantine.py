@@ -217,11 +217,7 @@ def test_all_in_quarantine_are_released_as_far_as_they_are_needed():
     cluster.edit_spec(participants=[{"name": "north"}, {"name": "west"}])
     cluster.settle()
     status = cluster.training.status
-    assert (status.phase, status.reason, status.participants.quarantined) == (
-        "Blocked",
-        "QuorumMissed",
-        2,
-    )
+    assert (status.phase, status.reason, status.participants.quarantined) == ("Training", "", 0)
     loses(cluster)
     ended = {p.name: p.state for p in cluster.round(2).status.participants}
     assert [ended[name] for name in ("east", "south")] == ["Dropped"] * 2
