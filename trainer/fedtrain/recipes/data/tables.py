@@ -97,7 +97,7 @@ def read_rows(
         if isinstance(cells, UnusableRecord):
             yield Record(location.at(number), cells)
             continue
-        if columns.whole_rows:  # They are written out again, so they keep their own line ends.
+        if columns.whole_rows and cells:  # They are written out again, with their own line ends.
             cells = [cell.written if isinstance(cell, MultilineCell) else cell for cell in cells]
         if not (filled := measure_width(cells)):
             if whole := keep_whole(cells):
