@@ -211,7 +211,7 @@ SHARES = tests/shares
 OTHER_IMPLEMENTATIONS = $(addprefix tests/strategies/test_against_,byzfl.py flower.py)
 TOOLS = tests/benchmarks tests/devcluster tests/soak
 GANG = tests/controller/test_gang_scheduling.py
-# These have cases of over a minute, and none that is about privacy or a stored format.
+# These have cases of over a minute.
 LONG = tests/hf/test_example_scripts.py tests/sealing/test_slow_site.py \
 	$(addprefix tests/sites/test_,base_model_runs.py best_result_runs.py killed.py tutorial.py) \
 	$(addprefix tests/recipes/test_,epoch_runs.py example.py forked_runs.py new_recipe.py) \

@@ -123,7 +123,7 @@ def parse_object(text: str) -> dict[str, Any]:
 
 
 def drop_absent(text: str, tensors: Collection[str]) -> str:
-    """The text of a config.json, with a count of 0 unless `tensors` names such a layer.
+    """The text of a config.json, with a count of 0 MTP layers unless `tensors` names one.
 
     Checkpoints such as Qwen3.5's and DeepSeek-V3's have layers for multi-token prediction (MTP),
     for speculative decoding. Transformers drops their tensors on loading but keeps their count, and
