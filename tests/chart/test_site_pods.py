@@ -22,7 +22,7 @@ from fedoperator.sites.agent import namespace_cache, steps
 from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
 from fedoperator.sites.agent.ledger import copies
 from fedoperator.sites.agent.network import check, probe, probe_job
-from fedoperator.sites.agent.runner.kube_jobs import JobHost, JobRunner
+from fedoperator.sites.agent.runner.kube_jobs import JobHost
 from fedoperator.sites.agent.runner.local_hub import LocalHub
 from fedoperator.sites.agent.runner.resident import ResidentRunner
 from fedoperator.sites.records import storage
@@ -213,6 +213,13 @@ def add_pod(hospital, pod, status, **spec):
     return hospital.owner.read(f"{path}/{name}")
 
 
+@pytest.fixture
+def runner(hospital, cache, tmp_path):
+    folder = RunDir(tmp_path)
+    folder.create_subfolders()
+    return JobHost(cache, "hospital-a", hospital.read_chart(), folder)
+
+
 def start_task(runner, cache):
     runner.start(an_offer(), parse_consent(NAME, cache.consents[NAME])[0])
     runner.poll()
@@ -220,8 +227,7 @@ def start_task(runner, cache):
     return job
 
 
-def test_a_task_moves_to_the_agents_node_without_failing(hospital, cache, tmp_path):
-    runner = JobRunner(cache, "hospital-a", hospital.read_chart())
+def test_a_task_moves_to_the_agents_node_without_failing(hospital, cache, runner, tmp_path):
     agent = hospital.kubectl.read("deployment", "fedtrain-agent", "-n", hospital.namespace)
     holder = agent["spec"]["template"]
     holder["metadata"]["name"] = "agent"
@@ -255,8 +261,9 @@ def test_a_task_moves_to_the_agents_node_without_failing(hospital, cache, tmp_pa
     assert "fedtrain-site (on node one with pod agent)" in waiting
 
 
-def test_only_an_empty_scratch_disk_gets_the_group_and_the_task_does_not_fail(hospital, cache):
-    runner = JobRunner(cache, "hospital-a", hospital.read_chart())
+def test_only_an_empty_scratch_disk_gets_the_group_and_the_task_does_not_fail(
+    hospital, cache, runner
+):
     seen = []
     for result in ({"empty": ["state"]}, {"checked": True}, None):
         job = start_task(runner, cache)
@@ -289,8 +296,9 @@ def read_waiting(runner, cache, folder):
     return cache.consents[NAME]["status"].get("waiting")
 
 
-def test_the_consent_names_an_unbound_claim_until_the_job_is_gone(hospital, cache, tmp_path):
-    runner = JobRunner(cache, "hospital-a", hospital.read_chart())
+def test_the_consent_names_an_unbound_claim_until_the_job_is_gone(
+    hospital, cache, runner, tmp_path
+):
     status = unschedulable("pod has unbound immediate PersistentVolumeClaims")
     add_pod(hospital, job_statuses.pod(start_task(runner, cache), "c"), status)
     assert "ClaimUnbound: PersistentVolumeClaim 'ct-scans'" in read_waiting(runner, cache, tmp_path)
@@ -299,8 +307,9 @@ def test_the_consent_names_an_unbound_claim_until_the_job_is_gone(hospital, cach
 
 
 @pytest.mark.parametrize("is_stuck", [True, False])
-def test_new_settings_replace_only_a_job_that_cannot_start(hospital, cache, tmp_path, is_stuck):
-    runner = JobRunner(cache, "hospital-a", hospital.read_chart())
+def test_new_settings_replace_only_a_job_that_cannot_start(
+    hospital, cache, runner, tmp_path, is_stuck
+):
     pod = job_statuses.pod(start_task(runner, cache), uuid.uuid4().hex[:5])
     state = {"waiting": {"reason": "ErrImagePull"}} if is_stuck else {"running": {}}
     status = {
@@ -484,7 +493,7 @@ def test_a_probe_that_does_not_run_shows_nothing(hospital, cache, monkeypatch):
     assert "has not finished" in explain(job)
 
 
-def test_a_sites_finished_job_loses_its_podgroup_in_volcano(hospital, cache):
+def test_a_sites_finished_job_loses_its_podgroup_in_volcano(hospital, runner):
     """The agent has the chart's Role here."""
     hospital.kubectl("apply", "-f", "-", document=volcano.CRD)
     hospital.kubectl("wait", "crd", volcano.CRD["metadata"]["name"], "--for=condition=Established")
@@ -495,7 +504,6 @@ def test_a_sites_finished_job_loses_its_podgroup_in_volcano(hospital, cache):
     )
     job = hospital.agent.post(jobs, job)
     hospital.owner.post(groups, volcano.a_group(job))
-    runner = JobRunner(cache, "hospital-a", hospital.read_chart())
     runner.poll()
     assert hospital.owner.read(groups)["items"]
     failed = job_statuses.job_failing("BackoffLimitExceeded", "a pod has failed")

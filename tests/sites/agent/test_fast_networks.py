@@ -12,7 +12,7 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedoperator.sites.agent.consent.cluster_store import ClusterConsentStore
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.agent.runner.kube_jobs import JobRunner
+from fedoperator.sites.agent.runner.kube_jobs import JobHost
 from fedoperator.sites.records.consent import allowlist, request_text
 from fedoperator.sites.records.consent.blockers import list_lines
 from fedoperator.sites.records.consent.coverage import Consent
@@ -72,8 +72,11 @@ def test_a_task_waits_until_the_chart_and_the_allowlist_have(field, tmp_path):
 
 
 @each_field
-def test_without_the_charts_value_not_even_a_trial_starts_with(field):
-    runner = JobRunner(SimpleNamespace(name="site", cluster=None), "hospital-a", ChartSettings())
+def test_without_the_charts_value_not_even_a_trial_starts_with(tmp_path, field):
+    folder = RunDir(tmp_path)
+    folder.create_subfolders()
+    namespace = SimpleNamespace(name="site", cluster=None)
+    runner = JobHost(namespace, "hospital-a", ChartSettings(), folder)
     with pytest.raises(errors.RequestRejected, match=r"site\.fastNetworks"):
         runner.start(replace(an_offer(), trial_seconds=60), giving(**{field: FAST[field]}))
 

@@ -13,11 +13,12 @@ from fedoperator.api.pod_defaults import PodDefaults
 from fedoperator.api.security import Security
 from fedoperator.kube.errors import RequestRejected
 from fedoperator.rounds.observed import VOLUME_CONFLICT, Problem, WorkloadStatus
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent import own_resources, request_errors
 from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedoperator.sites.agent.pending_requests import PendingRequests
 from fedoperator.sites.agent.runner import stuck_jobs
-from fedoperator.sites.agent.runner.kube_jobs import JobRunner
+from fedoperator.sites.agent.runner.kube_jobs import JobHost
 from fedoperator.sites.agent.runner.workloads import build_pod_workload
 from fedoperator.sites.records.consent import coverage, data_terms, layout
 from tests.support.sites.offers import NOW, PINNED, a_consent, an_offer
@@ -105,7 +106,7 @@ def test_a_job_that_cannot_run_on_its_volumes_node_is_stuck():
     assert stuck_jobs.is_stuck(job)
 
 
-def test_a_job_that_is_refused_for_its_user_names_the_charts_value():
+def test_a_job_that_is_refused_for_its_user_names_the_charts_value(tmp_path):
     async def create(*_):
         raise RequestRejected("a policy denied the Job: runAsUser must not be set")
 
@@ -118,8 +119,10 @@ def test_a_job_that_is_refused_for_its_user_names_the_charts_value():
         cluster=SimpleNamespace(create=create, get_object=get_object),
         call=lambda request, **_: asyncio.run(request),
     )
+    folder = RunDir(tmp_path)
+    folder.create_subfolders()
     with pytest.raises(RequestRejected, match="openshift: true"):
-        JobRunner(namespace, "north", ChartSettings()).start(an_offer(), a_consent())
+        JobHost(namespace, "north", ChartSettings(), folder).start(an_offer(), a_consent())
 
 
 @pytest.mark.parametrize("length", [11, 12, 20])

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -17,10 +18,11 @@ from fedoperator.api.consent import KIND, PLURAL
 from fedoperator.cli import main
 from fedoperator.client.kube import ApiError, KubeClient
 from fedoperator.protocol.offers import Offer
+from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.chart_settings import ChartSettings
 from fedoperator.sites.agent.network import probe_job
 from fedoperator.sites.agent.runner import workloads
-from fedoperator.sites.agent.runner.kube_jobs import JobRunner
+from fedoperator.sites.agent.runner.kube_jobs import JobHost
 from fedoperator.sites.records.consent import allowlist, coverage
 from tests.support.chart.documents import CHART, Document
 from tests.support.kubectl import Kubectl
@@ -156,8 +158,12 @@ class Hospital:
             cluster=SimpleNamespace(create=create, get_object=get_claim),
             call=lambda request, **_: asyncio.run(request),
         )
-        jobs = JobRunner(namespace, "hospital-a", chart or ChartSettings(has_fast_networks=True))
-        jobs.create_job(offer or an_offer(), coverage.parse_consent(name, document)[0], residence)
+        chart = chart or ChartSettings(has_fast_networks=True)
+        with tempfile.TemporaryDirectory() as root:
+            folder = RunDir(Path(root))
+            folder.create_subfolders()
+            jobs = JobHost(namespace, "hospital-a", chart, folder)
+            jobs.launch(offer or an_offer(), coverage.parse_consent(name, document)[0], residence)
         return json.loads(json.dumps(made[0]))
 
     def wait_for_policies(self, job: Document) -> None:
