@@ -6,7 +6,7 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.observed import WorkloadStatus
 from fedoperator.sites.agent.consent.base import ConsentDecision
 from fedoperator.sites.agent.model_plan import Stock
-from fedoperator.sites.agent.models import unfinished_downloads
+from fedoperator.sites.agent.models import download, unfinished_downloads
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.steps import TaskState
 from fedoperator.sites.agent.transport.meter import TransferStatus
@@ -73,7 +73,7 @@ def _observe_downloads(agent: Agent, offer: Offer) -> Stock:
         is_arriving=any(map(is_pending, awaited)),
         has_begun=storage.has_download(folder, offer),
         models={str(one.relative_to(training)) for one in storage.list_models(folder, training)},
-        earlier={one: one.count_bytes() for one in begun},
+        earlier={one: download.count_bytes(one.path) for one in begun},
         in_use={storage.model_name(one) for one in agent.list_open_offers()},
         in_transfer={one for one in begun if is_pending(one.model_name)},
     )

@@ -427,10 +427,7 @@ class Trial:
     def _share(self, *, passed: bool) -> Steps[str]:
         client, started = self._tools.client.fork(), time.monotonic()
         body, uid = json.dumps({"passed": passed}).encode(), self.request.allow.training
-        headers = {"Content-Type": "application/json"}
-        future: Future[object] = self._watch(
-            client.start_request("POST", "trainings", uid, "check", headers=headers, body=body)
-        )
+        future = self._watch(client.start_write("trainings", uid, "check", body=body))
         while not future.done():
             if time.monotonic() - started > _REQUEST_SECONDS:
                 client.cancel()

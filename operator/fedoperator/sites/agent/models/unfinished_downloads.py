@@ -7,7 +7,7 @@ from pathlib import Path
 
 from fedoperator.protocol.offers import Offer
 from fedoperator.runtime.run_directory import RunDir
-from fedoperator.sites.agent.models.download import count_bytes, has_expired
+from fedoperator.sites.agent.models.download import has_expired
 from fedoperator.sites.records import nofollow, storage
 from fedtrain import contract
 
@@ -32,9 +32,6 @@ class Download:
     def model_name(self) -> str:
         """As `storage.model_name`."""
         return f"{self.training}/{self.model}"
-
-    def count_bytes(self) -> int:
-        return count_bytes(self.path)
 
 
 def list_downloads(folder: RunDir) -> Iterator[Download]:

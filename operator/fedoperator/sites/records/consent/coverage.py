@@ -307,7 +307,6 @@ def _exceeds(name: str, requested: object, allowed: object) -> str:
 
 
 def _check_outputs(allow: Permissions, offer: Offer) -> Iterator[str]:
-    """Check the offer's role, parameters and tensors."""
     role = offer.task.role.capitalize()
     if role not in allow.roles:
         yield f"roles: the request is for {role}, not {' or '.join(allow.roles)}"
