@@ -7,7 +7,7 @@ watches all of them. No other namespace is searched, because its users could nam
 from dataclasses import dataclass
 
 from fedoperator.api.pod_defaults import PodDefaults
-from fedoperator.client.kube import ApiError, KubeClient
+from fedoperator.client.kube import ForbiddenError, KubeClient
 from fedoperator.common.errors import UsageError
 
 CONFIG_MAP = "fedtrain-installation"
@@ -26,9 +26,7 @@ def find_installation(server: KubeClient) -> Installation | None:
     for client in (server, server.with_namespace(PUBLIC_NAMESPACE)):
         try:
             found = client.read(client.core_path("configmaps", CONFIG_MAP))
-        except ApiError as error:
-            if error.status != 403:  # the right to read it in kube-public comes with the ConfigMap
-                raise
+        except ForbiddenError:  # the right to read it in kube-public comes with the ConfigMap
             continue
         if found is not None:
             return _parse(found.get("data") or {}, client.namespace)

@@ -36,6 +36,10 @@ class ApiError(UsageError):
         return rest.is_retryable(self.status)
 
 
+class ForbiddenError(ApiError):
+    """The user lacks the permission for a request."""
+
+
 class KubeClient:
     """A client for one namespace, by default that of the kubeconfig's context.
 
@@ -214,7 +218,8 @@ def translate_errors() -> Iterator[None]:
             raise ApiError(f"the API server cannot be reached: {error}") from error
         body = rest.parse_object(getattr(error, "body", None) or b"") or {}
         detail = body.get("message") or getattr(error, "reason", "")
-        raise ApiError(f"the API server returned {status} {detail}", status) from error
+        kind = ForbiddenError if status == 403 else ApiError
+        raise kind(f"the API server returned {status} {detail}", status) from error
 
 
 def parse_object(text: bytes) -> Document:

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from fedoperator.client.kube import ApiError, Document, KubeClient
+from fedoperator.client.kube import ApiError, Document, ForbiddenError, KubeClient
 from fedoperator.client.volumes import pod_exec
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
@@ -253,9 +253,7 @@ def explain(server: KubeClient, pod: Document) -> str:
     names = [] if pod["spec"].get("nodeName") else claims.list_mounted(pod["spec"])
     try:
         unbound = [c for n in names if (c := server.read_claim(n)) and not claims.is_bound(c)]
-    except ApiError as error:
-        if error.status != 403:  # a download does not need the right to read claims
-            raise
+    except ForbiddenError:  # a download does not need the right to read claims
         unbound = []
     events = [_list_events(server, claim) for claim in unbound]
     problem = volume_conflicts.blame_unbound(unbound, events, problem) or problem
@@ -266,7 +264,5 @@ def _list_events(server: KubeClient, about: Document) -> list[Document]:
     selector = f"involvedObject.uid={about['metadata']['uid']}"
     try:
         return server.list(server.core_path("events"), fieldSelector=selector)
-    except ApiError as error:
-        if error.status != 403:  # without events, the pod's status still names most causes
-            raise
+    except ForbiddenError:  # without events, the pod's status still names most causes
         return []

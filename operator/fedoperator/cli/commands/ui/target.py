@@ -4,12 +4,11 @@ import argparse
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
-from http import HTTPStatus
 
 from fedoperator.cli import hints, site_flags
 from fedoperator.cli.commands.ui.trainings import Trainings
 from fedoperator.client import training_reader
-from fedoperator.client.kube import ApiError, KubeClient
+from fedoperator.client.kube import ForbiddenError, KubeClient
 from fedoperator.common.errors import UsageError
 from fedoperator.owner import folder_kinds
 from fedoperator.owner.actions import Actions
@@ -79,7 +78,5 @@ def _ask_if_allowed(ask: Callable[[], object]) -> bool:
     """A data owner need not be allowed to read trainings, nor a coordinator to read consents."""
     try:
         return bool(ask())
-    except ApiError as error:
-        if error.status != HTTPStatus.FORBIDDEN:
-            raise
+    except ForbiddenError:
         return False
