@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from fedoperator.cli.commands.apply import claim_rules, uploads
+from fedoperator.cli.commands.apply import uploads
 from fedoperator.client.kube import KubeClient
 from fedoperator.client.volumes import temporary_pod, upload
 from fedoperator.client.volumes.temporary_pod import start
@@ -123,14 +123,14 @@ def test_no_training_reads_a_claim_while_it_is_written(lab: Lab, monkeypatch) ->
     with monkeypatch.context() as patch:
         patch.setattr(upload.Transfer, "send", press_ctrl_c)
         lab.apply(*FLAGS, "--overwrite=pvc/north", code=130)
-    assert claim_rules.is_unfinished(lab.server.read_claim("north"))
+    assert claims.find_unfinished_upload(lab.server.read_claim("north"))
     assert "north has not finished" in lab.apply(FLAGS[1], code=1)
     pods = lab.server.core_path("pods")
     lab.server.post(pods, lab.claims.pods[-1] | {"metadata": {"name": "notebook"}})
     assert "the pod notebook uses" in lab.apply(*FLAGS, code=1)
     lab.server.delete(f"{pods}/notebook")
     assert "spec.suspend" in lab.apply(*FLAGS)
-    assert not claim_rules.is_unfinished(lab.server.read_claim("north"))
+    assert not claims.find_unfinished_upload(lab.server.read_claim("north"))
     assert read_files(lab.claims.root / "north") == read_files(Path("north"))
 
 

@@ -17,7 +17,7 @@ from fedoperator.cli import hints, metric_columns, parsing, table
 from fedoperator.client import changes, manifest, training_reader
 from fedoperator.client.export_command import build_commands
 from fedoperator.common import escape
-from fedoperator.common.formatting import seconds_between
+from fedoperator.common.formatting import format_score, seconds_between
 from fedoperator.report.text import result_text
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import findings, score_table
@@ -165,16 +165,12 @@ def _print_scores(metric: str, sides: Mapping[str, Side]) -> None:
         own = [column.get(name) for column in columns]
         records = dict.fromkeys(f"{one.records:,}" for one in own if one and one.records)
         values = [one.metrics.get(metric) if one else None for one in own]
-        rows.append([name, " / ".join(records) or "-", *map(_format_score, values)])
+        rows.append([name, " / ".join(records) or "-", *map(format_score, values)])
     if rows:
         totals = score_table.compute_totals(metric, columns, [one.result for one in sides.values()])
-        rows.append([f"({totals.basis})", "", *map(_format_score, totals.values)])
+        rows.append([f"({totals.basis})", "", *map(format_score, totals.values)])
         table.print_table([metric, "records", *sides], rows)
         print()
-
-
-def _format_score(value: float | None) -> str:
-    return "-" if value is None else f"{value:.4g}"
 
 
 def _compare_tests(a: Side, b: Side) -> str:

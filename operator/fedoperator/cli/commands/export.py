@@ -286,11 +286,7 @@ def _collect_facts(model: Located) -> TrainingFacts | None:
 def model_folder(given: Path) -> Path:
     """Like `last_model`, but raises UsageError unless the result contains a global model."""
     folder = last_model(given)
-    try:
-        there = file_status.exists(folder / MANIFEST_FILE)
-    except OSError, ValueError:  # `given` is not a possible file name
-        there = False
-    if not there:
+    if not os.path.exists(folder / MANIFEST_FILE):
         how = "pass a model directory (global/ROUND/N), a downloaded model, or a run directory"
         if training_reader.is_training_name(str(given)) and os.path.isdir(given):
             how += ", or use `fedtrain models push` for a training of this name on a cluster"

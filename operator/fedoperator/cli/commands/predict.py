@@ -79,7 +79,7 @@ def add_parser(commands: parsing.Commands) -> None:
     )
     add(
         "--encoding",
-        type=_parse_encoding,
+        type=parsing.keep_message(normalize_encoding),
         help="of a FILE without a byte order mark, such as windows-1252 "
         "(default: the training's, or utf-8)",
     )
@@ -111,13 +111,6 @@ def _parse_column(text: str) -> str:
     if not all(text.partition("=")):
         raise argparse.ArgumentTypeError(f"{text!r} is not ROLE=NAME, such as context=Subject")
     return text
-
-
-def _parse_encoding(text: str) -> str:
-    try:
-        return normalize_encoding(text)
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from error
 
 
 def _parse_tokens(text: str) -> int:

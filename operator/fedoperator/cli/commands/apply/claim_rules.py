@@ -26,10 +26,6 @@ def map_scratch(spec: TrainingSpec) -> dict[str, str]:
     return {use.claim: use.participant for use in claims.list_uses(spec) if use.field == "scratch"}
 
 
-def is_unfinished(claim: Document) -> bool:
-    return claims.UPLOAD_ANNOTATION in (claim["metadata"].get("annotations") or {})
-
-
 def check_folders(spec: TrainingSpec, folders: Mapping[str, Path]) -> Iterator[str]:
     """Why the folders of --claim do not fit the manifest."""
     inputs, scratch = list_inputs(spec), map_scratch(spec)
@@ -72,7 +68,7 @@ def check_inputs(
             yield f"--claim {name}: it is a scratch claim or an exchange volume; {remedy}"
         elif name not in uploaded and name not in found:
             yield f"the claim {name} does not exist; add --claim {name}=FOLDER"
-        elif name not in uploaded and is_unfinished(found[name]):
+        elif name not in uploaded and claims.find_unfinished_upload(found[name]):
             yield f"the upload to the claim {name} has not finished; add --claim {name}=FOLDER"
     for name in (name for name, claim in found.items() if is_deleting(claim)):
         remedy = f"`kubectl describe pvc {name} -n {training.namespace}` lists the pods to delete"

@@ -185,7 +185,7 @@ class Uploads:
         return training_reader.list_trainings(self._server, [*self._names, *earlier])
 
     def _is_whole(self, name: str) -> bool:
-        return name in self._found and not claim_rules.is_unfinished(self._found[name])
+        return name in self._found and not claims.find_unfinished_upload(self._found[name])
 
     def _list_mounts(self) -> list[Mount]:
         """Empty scratch claims are mounted too, so that their volumes are made on the same node."""
