@@ -50,7 +50,3 @@ def find_completions(
     else:
         words, files = [], True
     return [word for word in words if word.startswith(last)], files
-
-
-if __name__ == "__main__":
-    sys.exit(main())

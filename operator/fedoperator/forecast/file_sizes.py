@@ -48,10 +48,6 @@ class ModelSize:
     tensors: tuple[Tensor, ...]
 
     @property
-    def parameters(self) -> int:
-        return sum(t.count for t in self.tensors if t.kind in ("parameter", "frozen"))
-
-    @property
     def has_lora(self) -> bool:
         return any("lora_" in tensor.name for tensor in self.tensors)
 

@@ -41,7 +41,7 @@ RESULT_MARKER = "model/round"
 
 CAVEATS_TAG = "fedtrain.model.caveats"
 
-State = Literal["Running", "Succeeded", "Failed", "Abandoned"]
+State = Literal["Running", "Succeeded", "Failed"]
 _NOT_TRACKED = frozenset({"exchange"})
 
 

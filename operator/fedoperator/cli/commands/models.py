@@ -17,7 +17,6 @@ from fedoperator.client.training_reader import LocalSource, Source
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import format_score
-from fedoperator.local import console as console
 from fedoperator.report.text import result_text
 from fedoperator.verdicts import findings, result
 from fedtrain.common import file_status

@@ -70,7 +70,7 @@ def _name_ledger(root: Path, name: str) -> Path:
 def _choose_membership(options: argparse.Namespace, home: Path) -> Path | None:
     chosen = argparse.Namespace(**vars(options) | {"out": None})
     # All memberships have the same limit and the same total.
-    is_shared = "uid" not in options and "choice" not in options
+    is_shared = "uid" not in options
     site_flags.default_to_account(
         chosen, uid=vars(options).get("uid"), takes_any=is_shared, home=home
     )
