@@ -8,7 +8,7 @@ import json
 import pytest
 
 from fedoperator.api import API_VERSION
-from fedoperator.api.training import Training
+from fedoperator.api.training import KIND, Training
 from fedoperator.kube import errors
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedtrain.contract import Role
@@ -46,7 +46,7 @@ async def stored(harness: ControllerHarness, cluster: SimulatedCluster) -> tuple
     """
     client = AsyncKubeClient(harness.api)
     read = await harness.training()
-    await client.put_training_status(read, cluster.training.status.to_dict())
+    await client.put_status(KIND, read, cluster.training.status.to_dict())
     record = cluster.round(1).model_copy(update={"resource_version": ""})
     existing = [r["metadata"]["name"] for r in await harness.rounds()]
     if record.name in existing:

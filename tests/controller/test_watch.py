@@ -194,7 +194,7 @@ async def test_a_standby_forgets_deleted_trainings():
     lease.
     """
     loop = asyncio.get_running_loop()
-    queue = WorkQueue(None)  # type: ignore[arg-type]
+    queue = WorkQueue(None, metrics=None)  # type: ignore[arg-type]
     watch = TrainingInformer(
         kubernetes.Configuration(), queue.enqueue, loop, "here", queue.enqueue_deleted
     )

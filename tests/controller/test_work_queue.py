@@ -340,7 +340,7 @@ def test_a_key_woken_while_found_gone_is_reconciled_again():
 def test_forget_takes_a_key_out_wherever_it_waits():
     async def main():
         looks = Looks()
-        queue = WorkQueue(looks)
+        queue = WorkQueue(looks, metrics=looks)
         queue.enqueue(KEY)
         assert queue.depth == 1
         queue.forget(KEY)
@@ -353,7 +353,7 @@ def test_forget_takes_a_key_out_wherever_it_waits():
 def test_before_it_runs_the_queue_collects_keys_and_nothing_counts_as_late():
     async def main():
         looks = Looks()
-        queue = WorkQueue(looks)
+        queue = WorkQueue(looks, metrics=looks)
         queue.enqueue(KEY)
         await asyncio.sleep(1000)
         assert queue.oldest_age() == 0

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from aiohttp import web
 
-from fedoperator.api.training import Training
+from fedoperator.api.training import KIND, Training
 from fedoperator.kube import api_session, async_client, errors, rest
 from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.resources import shared_objects
@@ -32,8 +32,8 @@ async def test_a_status_is_written_only_onto_the_version_it_was_decided_from(har
     old = await harness.apply(a_training())
     await harness.edit(rounds=5)
     with pytest.raises(errors.Conflict):
-        await cluster.put_training_status(old, {"phase": "Training"})
-    written = await cluster.put_training_status(await harness.training(), {"phase": "Training"})
+        await cluster.put_status(KIND, old, {"phase": "Training"})
+    written = await cluster.put_status(KIND, await harness.training(), {"phase": "Training"})
     assert written["status"] == {"phase": "Training"}
 
 
@@ -42,11 +42,11 @@ async def test_a_status_is_not_written_to_a_new_training_of_the_same_name(harnes
     old = await harness.apply(a_training())
     await harness.delete("federatedtrainings", NAME)
     with pytest.raises(errors.Conflict):
-        await cluster.put_training_status(old, {"phase": "Training"})
+        await cluster.put_status(KIND, old, {"phase": "Training"})
     new = await harness.apply(a_training())
     mixed = {**old, "metadata": {**new["metadata"], "uid": old["metadata"]["uid"]}}
     with pytest.raises(errors.Conflict):
-        await cluster.put_training_status(mixed, {"phase": "Training"})
+        await cluster.put_status(KIND, mixed, {"phase": "Training"})
 
 
 @apiserver
@@ -244,7 +244,8 @@ async def mute(monkeypatch):
         host=f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
     )
     told = []
-    session = api_session.ApiSession(configuration, lambda *request: told.append(request[:3]))
+    session = api_session.ApiSession(configuration)
+    session.on_request = lambda *request: told.append(request[:3])
     yield session, told
     await session.close()
     for writer in connections:

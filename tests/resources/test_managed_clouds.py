@@ -8,7 +8,7 @@ import pytest
 from fedoperator.api.pod_defaults import BUILT_IN, PodDefaults
 from fedoperator.client.volumes import saved_settings, temporary_pod, training_pods
 from fedoperator.controller.job_placement import JobPlacement
-from fedoperator.resources import jobs, network_policies, pod_settings
+from fedoperator.resources import network_policies, pod_settings
 from fedoperator.rounds.jobs import admission
 from fedoperator.sites.agent.network import probe_job
 from fedtrain.contract import HUB_PORT, Role
@@ -120,7 +120,7 @@ def build_pods(monkeypatch):
         )
         document["spec"]["participants"] = [{"name": "north", "data": {"claimName": "north"}}]
         training, cluster = admission.pin_defaults(training_of(document), defaults), Claims(mode)
-        placement = JobPlacement(training, cluster, lambda w: jobs.build_job(w, "ctl", defaults))
+        placement = JobPlacement(training, cluster, "ctl", defaults)
         made = {one.key.role: await placement.build_job(one) for one in workloads(training)}
         settings = pod_settings.resolve_settings(training, defaults)
         made["network check"] = probe_job.build_job("north", "ours", "ctl", "", settings)

@@ -28,7 +28,6 @@ from fedoperator.kube.async_client import AsyncKubeClient
 from fedoperator.resources import (
     claims,
     gangs,
-    jobs,
     network_policies,
     pod_env,
     pod_status,
@@ -138,7 +137,7 @@ class Committer:
         if not status.has_started and conditions.get_blocking_reason(status) == "InvalidSpec":
             del new["round"]  # until it is set, the CRD lets the user correct any field
         self._require_leadership()
-        written = await self._cluster.put_training_status(stored, new)
+        written = await self._cluster.put_status(training_api.KIND, stored, new)
         meta = stored["metadata"]
         self._log_write("status", meta["namespace"], meta["name"], phase=new["phase"])
         return written
@@ -237,7 +236,7 @@ class Committer:
         # would report that a NetworkPolicy is missing.
         if any(w.key.attempt > 1 or w.key.role is Role.PREPARE for w in wanted):
             cache.shared_objects.clear()
-        placement = JobPlacement(training, cache.volumes, self._build_job)
+        placement = JobPlacement(training, cache.volumes, self._image, self._defaults)
         for batch in itertools.batched(wanted, MAX_CONCURRENT_REQUESTS, strict=False):
             problems = [
                 await self._create_shared_objects(training, w, cache, rejected) for w in batch
@@ -286,9 +285,6 @@ class Committer:
             if name in rejected:
                 return rejected[name]
         return None
-
-    def _build_job(self, workload: Workload) -> Object:
-        return jobs.build_job(workload, self._image, self._defaults)
 
     async def _create_job(
         self,

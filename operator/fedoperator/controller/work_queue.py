@@ -84,7 +84,7 @@ class WorkQueue:
         self,
         reconcile: Callable[[Key], Awaitable[ReconcileResult]],
         *,
-        metrics: QueueMetrics | None = None,
+        metrics: QueueMetrics,
         clock: Callable[[], datetime] = lambda: datetime.now(UTC),
         jitter: Callable[[], float] = random.random,
     ) -> None:
@@ -170,7 +170,7 @@ class WorkQueue:
             due_at = item.ready_at
             item.ready_at, item.running, item.dirty, item.urgent = None, True, False, False
             item.started_at = asyncio.get_running_loop().time()
-            if self._metrics is not None and due_at is not None:
+            if due_at is not None:
                 since = max(due_at, self._running_since or due_at)
                 self._metrics.observe_wait(item.started_at - since, is_retry=item.failures > 0)
             result = await self._reconcile_item(key, item)
@@ -211,9 +211,8 @@ class WorkQueue:
                     "failures": item.failures,
                 },
             )
-        if self._metrics is not None:
-            seconds = asyncio.get_running_loop().time() - item.started_at
-            self._metrics.observe_reconcile(seconds, failure_reason)
+        seconds = asyncio.get_running_loop().time() - item.started_at
+        self._metrics.observe_reconcile(seconds, failure_reason)
         return result
 
     def _next_time(self, item: _Item, result: ReconcileResult) -> float:

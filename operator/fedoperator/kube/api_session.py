@@ -41,7 +41,8 @@ late write harmless."""
 async def load_config(kubeconfig: Path | None = None) -> kubernetes.Configuration:
     """Load the configuration from `kubeconfig`, else from the pod's service account, else from
     KUBECONFIG or ~/.kube/config. Raises ConfigException if there is none."""
-    config, load = kubernetes.Configuration(), _untyped(kubernetes_config)
+    config = kubernetes.Configuration()
+    load: Any = kubernetes_config  # the package has annotations only in part
     if kubeconfig is not None:
         await load.load_kube_config(str(kubeconfig), client_configuration=config)
     else:
@@ -70,20 +71,13 @@ def find_proxy(config: kubernetes.Configuration) -> str | None:
     return urllib.request.getproxies().get(urllib.parse.urlsplit(config.host).scheme)
 
 
-def _untyped(thing: Any) -> Any:
-    """Return `thing` typed as Any, because the kubernetes package has annotations only in part."""
-    return thing
-
-
 class ApiSession:
     """A session with the API server. Create and close it inside the event loop that uses it."""
 
-    def __init__(
-        self, config: kubernetes.Configuration, on_request: RequestObserver | None = None
-    ) -> None:
-        self._client = _untyped(kubernetes.ApiClient(config))
+    def __init__(self, config: kubernetes.Configuration) -> None:
+        self._client: Any = kubernetes.ApiClient(config)
         self._client.user_agent = "fedtrain-operator"
-        self.on_request: RequestObserver = on_request or (lambda *_: None)
+        self.on_request: RequestObserver = lambda *_: None
         self.last_response_at = float("-inf")
         """When the API server last responded, by `time.monotonic`."""
 

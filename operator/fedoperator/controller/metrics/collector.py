@@ -95,24 +95,17 @@ class TrainingCollector(Collector):
     def __init__(self, snapshots: Mapping[Key, TrainingSnapshot]) -> None:
         self._snapshots = snapshots
 
-    def describe(self) -> Iterable[GaugeMetricFamily]:
-        return _build_families().values()
-
     def collect(self) -> Iterator[GaugeMetricFamily]:
-        families = _build_families()
+        families = {
+            name: GaugeMetricFamily(
+                f"fedtrain_{name}", family.help, labels=[*TRAINING_LABELS, *family.labels]
+            )
+            for name, family in TRAINING_METRICS.items()
+        }
         for (namespace, training), snapshot in list(self._snapshots.items()):
             for name, labels, value in _training_samples(snapshot):
                 families[name].add_metric([namespace, training, *labels], value)
         yield from families.values()
-
-
-def _build_families() -> dict[str, GaugeMetricFamily]:
-    return {
-        name: GaugeMetricFamily(
-            f"fedtrain_{name}", family.help, labels=[*TRAINING_LABELS, *family.labels]
-        )
-        for name, family in TRAINING_METRICS.items()
-    }
 
 
 def _training_samples(snapshot: TrainingSnapshot) -> Iterator[Sample]:
