@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 
 from fedoperator.resources.job_status import (
+    apply_events,
     detect_lost_node,
     needs_pods,
     next_pod_lost_at,
@@ -23,6 +24,11 @@ DISRUPTED = a_condition(
     "PodFailurePolicy",
     "Pod ns/p has condition DisruptionTarget matching FailJob rule at index 0",
 )
+
+
+def read_with_events(job, pods, events):
+    found = read_job(job, pods)
+    return found if found.finished else apply_events(found, job, pods, events)
 
 
 def test_a_job_without_our_labels_is_not_ours():
@@ -293,13 +299,13 @@ def test_each_try_of_a_pod_that_is_forbidden_says_the_same():
     for first, name in (("", "x7k2p"), ("(combined from similar events): ", "b2f9z")):
         text = f'{first}Error creating: pods "digits-prepare-0-1-0-{name}" is forbidden: {sentence}'
         event = {"type": "Warning", "reason": "FailedCreate", "message": text}
-        said.add(read_job(a_job(), [], [event]).problem.message)
+        said.add(read_with_events(a_job(), [], [event]).problem.message)
     assert said == {sentence}
 
 
 def test_a_refused_pod_is_known_from_the_jobs_events_only():
     event = {"type": "Warning", "reason": "FailedCreate", "message": "exceeded quota"}
-    found = read_job(a_job(), [], [event])
+    found = read_with_events(a_job(), [], [event])
     assert (found.problem.reason, found.problem.message) == ("FailedCreate", "exceeded quota")
 
 
@@ -328,7 +334,7 @@ def test_a_warning_explains_a_wait_only_until_it_is_overcome(history, expected):
     ]
     pod = a_pod({"waiting": {"reason": "ContainerCreating"}}, "Pending")
     pod |= {"spec": {"nodeName": "a"}, "metadata": pod["metadata"] | {"uid": "pod"}}
-    problem = read_job(a_job(), [pod], events).problem
+    problem = read_with_events(a_job(), [pod], events).problem
     assert (problem and problem.reason) == expected
 
 
@@ -459,7 +465,7 @@ def test_the_image_that_is_being_pulled_is_named(is_done):
     events = [about | {"reason": "Pulling", "message": 'Pulling image "recipes:1"'}]
     events += [about | {"reason": "Pulled"}] if is_done else []
     pod = a_pod({"waiting": {"reason": "ContainerCreating"}}, "Pending")
-    problem = read_job(a_job(), [pod], events).problem
+    problem = read_with_events(a_job(), [pod], events).problem
     expected = None if is_done else ("PullingImage", 'Pulling image "recipes:1"')
     assert (problem and (problem.reason, problem.message)) == expected
 
@@ -470,7 +476,7 @@ def test_a_default_limit_below_the_request_names_the_field_and_not_the_pod():
         '.requests: Invalid value: "256Mi": must be less than or equal to memory limit of 128Mi'
     )
     event = {"type": "Warning", "reason": "FailedCreate", "message": message}
-    problem = read_job(a_job_of("prepare"), [], [event]).problem
+    problem = read_with_events(a_job_of("prepare"), [], [event]).problem
     assert "spec.aggregation.resources" in problem.message
     assert "x7k2p" not in problem.message
 
@@ -479,7 +485,7 @@ def test_a_default_limit_below_the_request_names_the_field_and_not_the_pod():
 def test_only_a_quota_that_counts_finished_pods_asks_for_room(resource, counts):
     message = f"exceeded quota: team, requested: {resource}=1, used: {resource}=5, limited: 5"
     event = {"type": "Warning", "reason": "FailedCreate", "message": message}
-    assert read_job(a_job(), [], [event]).problem.exceeds_count == counts
+    assert read_with_events(a_job(), [], [event]).problem.exceeds_count == counts
 
 
 @pytest.mark.parametrize("state", ["not found", "is being deleted. not found"])
@@ -505,7 +511,9 @@ def test_a_claim_that_is_gone_or_going_is_passed_on_by_name(state):
 def test_only_those_who_start_a_pod_can_explain_why_it_waits(source, reason, counts):
     pull = {"type": "Normal", "reason": "Pulling", "involvedObject": {"uid": "other"}}
     for named in ({"source": {"component": source}}, {"reportingComponent": source}):
-        found = read_job(a_job(), [], [pull, {"type": "Warning", "reason": reason, **named}])
+        found = read_with_events(
+            a_job(), [], [pull, {"type": "Warning", "reason": reason, **named}]
+        )
         assert found.problem.reason == (reason if counts else "PullingImage")
 
 
@@ -542,7 +550,7 @@ def test_a_remedy_names_the_resources_that_its_reader_can_set(role, site, field)
     def explain(conditions, status, events=()):
         job = a_job_of(role, *conditions)
         job["metadata"]["labels"] |= site
-        return read_job(job, [{"metadata": {}, "status": status}], events).problem.message
+        return read_with_events(job, [{"metadata": {}, "status": status}], events).problem.message
 
     failed = a_condition("Failed", "BackoffLimitExceeded")
     low = a_condition("DisruptionTarget", message="The node was low on resource: memory")
@@ -573,5 +581,5 @@ def test_a_failure_names_the_node_of_the_pod_that_failed_first(said):
 )
 def test_the_startup_probe_of_a_hub_is_no_obstacle_unlike_a_sidecars(container, expected):
     event = {"type": "Warning", "reason": "Unhealthy", "involvedObject": {"fieldPath": container}}
-    problem = read_job(a_job_of("prepare"), [a_pod()], [event]).problem
+    problem = read_with_events(a_job_of("prepare"), [a_pod()], [event]).problem
     assert (problem and problem.reason) == expected

@@ -77,9 +77,7 @@ def apply_events(
     return replace(workload, problem=problem)
 
 
-def read_job(
-    job: View, pods: Sequence[View] = (), events: Sequence[View] = ()
-) -> WorkloadStatus | None:
+def read_job(job: View, pods: Sequence[View] = ()) -> WorkloadStatus | None:
     """Read the state of a Job's task; None if the Job does not have fedtrain's labels."""
     key, meta = labels.attempt_key(job), job["metadata"]
     if key is None:
@@ -115,7 +113,7 @@ def read_job(
         return pod_status.read_success(pods).apply_to(workload)
     if is_ready(job):
         return replace(workload, state=WorkloadState.READY)
-    return apply_events(workload, job, pods, events)
+    return apply_events(workload, job, pods, ())
 
 
 def apply_progress(workload: WorkloadStatus, progress: Progress) -> WorkloadStatus:

@@ -12,6 +12,7 @@ PARTICIPANT_LABEL = "fedtrain.dev/participant"
 ATTEMPT_LABEL = "fedtrain.dev/attempt"
 RESIDENT_LABEL = "fedtrain.dev/resident"
 """Label of Jobs whose pods stay after their first task."""
+HUB_LABELS = {ROLE_LABEL: str(Role.PREPARE), RESIDENT_LABEL: "true"}
 SPEC_HASH_ANNOTATION = "fedtrain.dev/made-of"
 """Annotation of every Job: a hash of the spec fields from which its pods are built."""
 SETTINGS_HASH_ANNOTATION = "fedtrain.dev/settings"

@@ -7,11 +7,7 @@ from fedoperator.api import training as training_api
 from fedoperator.api.pod_defaults import BUILT_IN, PodDefaults
 from fedoperator.api.training import Training
 from fedoperator.resources import copies, network_policies, pod_settings, volumes
-from fedoperator.resources.labels import (
-    RESIDENT_LABEL,
-    ROLE_LABEL,
-    TRAINING_LABEL,
-)
+from fedoperator.resources.labels import HUB_LABELS, TRAINING_LABEL
 from fedoperator.resources.metadata import Object
 from fedoperator.rounds.workloads import Workload
 from fedtrain import contract
@@ -91,8 +87,7 @@ def hub_name(training: Training) -> str:
 
 def _hub_service(training: Training) -> Object:
     """The Service that gives the hub the same address after another pod has become the hub."""
-    hub_labels = {ROLE_LABEL: str(Role.PREPARE), RESIDENT_LABEL: "true"}
-    selector = {TRAINING_LABEL: training.name, **hub_labels}
+    selector = {TRAINING_LABEL: training.name, **HUB_LABELS}
     ports = [{"name": "hub", "port": contract.HUB_PORT}]
     if training.spec.exchange.is_served:
         ports.append({"name": "files", "port": contract.FILES_PORT})
