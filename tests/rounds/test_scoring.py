@@ -124,7 +124,7 @@ def test_a_round_with_invalid_counts_has_a_mean_that_does_not_displace_the_best_
     assert len(list_warnings(cluster)) == 1
     status = cluster.run_to_end().training.status
     assert (status.best.round, status.round) == (3, 4)
-    plots, _ = curves.metric_curves(cluster.training.spec, [cluster.round(1), cluster.round(2)])
+    plots, _ = curves.metric_curves(cluster.training.spec, [cluster.round(1), cluster.round(2)], {})
     assert plots[0].title.endswith("over all records, but mean over participants in some rounds")
 
 

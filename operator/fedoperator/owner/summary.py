@@ -230,8 +230,7 @@ def list_failures(site: Site, consent: Consent) -> Iterator[str]:
 def _describe_changes(site: Site, consent: Consent) -> Iterator[tuple[str, str]]:
     """Labeled lines about an open request. A consent that covers its request has none."""
     allow, asked = consent.spec.allow, consent.status.asked
-    if asked is None:
-        return
+    assert asked is not None
     is_renewal = allow is not None and allow.training == asked.training
     if is_renewal and not blockers.read(consent.status):
         return

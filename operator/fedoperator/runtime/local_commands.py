@@ -321,7 +321,6 @@ def _rendezvous_env() -> dict[str, str]:
 
 
 def _list_ignored(spec: TrainingSpec, trainer: TrainerFields) -> Iterator[str]:
-    """The fields of a trainer that have no effect on this machine."""
     has_accelerators = count_accelerators(trainer) > 0  # they set the ranks and GPUs
     uses_cores = spec.recipe is not None and spec.budget is None and not has_accelerators
     for name, value in trainer.to_dict().items():

@@ -62,9 +62,7 @@ def metric_names(spec: TrainingSpec, records: Sequence[FederatedRound]) -> list[
 
 
 def metric_curves(
-    spec: TrainingSpec,
-    records: Sequence[FederatedRound],
-    initial: Mapping[str, float] | None = None,
+    spec: TrainingSpec, records: Sequence[FederatedRound], initial: Mapping[str, float]
 ) -> tuple[list[Curve], int]:
     """The non-empty evaluation and training plots, and the number of metrics omitted."""
     names = metric_names(spec, records)
@@ -80,7 +78,7 @@ def metric_curves(
             [_metric_values(record.status.evaluation, name) for record in records],
         )
         found += [
-            replace(evaluated, initial=(initial or {}).get(name)),
+            replace(evaluated, initial=initial.get(name)),
             build_curve(
                 f"training-{name}",
                 f"{name} in training",

@@ -135,15 +135,12 @@ def _round_json(record: FederatedRound, figures: ReportData) -> dict[str, Any]:
 
 def _select_tasks(tasks: Sequence[TaskStatus], limit: int) -> list[TaskStatus]:
     """Keep `limit` tasks in their order, preferring those not accepted, then the slowest."""
-    if len(tasks) <= limit:
-        return list(tasks)
     ranked = sorted(tasks, key=lambda a: (a.state == "Accepted", -(a.seconds or 0.0), a.name))
     names = {a.name for a in ranked[:limit]}
     return [a for a in tasks if a.name in names]
 
 
 def _task_json(record: FederatedRound, task: TaskStatus) -> dict[str, Any]:
-    """The values of one participant's task as JSON, without unknown values."""
     values = {name: curves.finite(getattr(task, name)) for name in _TASK_NUMBERS} | {
         "name": task.name,
         "state": task.state,

@@ -121,7 +121,6 @@ def embed_json(key: str, document: Any) -> Raw:
 
 
 def _cells(row: Sequence[Cell], numeric: Sequence[bool]) -> str:
-    assert len(row) == len(numeric), "a cell for each column"
     first, *others = (
         f"{_align_class(right)}>{cell(value)}" for value, right in zip(row, numeric, strict=True)
     )

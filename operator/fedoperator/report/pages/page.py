@@ -128,7 +128,8 @@ def _list_details(figures: ReportData) -> Iterator[tuple[str, str, Raw]]:
         heading = "Baselines and fine-tuned models" if is_tuned else "Baselines"
         yield "baselines", heading, sections.render_baselines(figures)
         yield "metrics", "More metrics", plots.render_other_metrics(figures)
-        yield "updates", "Norms and cosines of the updates", plots.render_updates(figures)
+        updates = plots.render_plots(figures.updates, figures)
+        yield "updates", "Norms and cosines of the updates", updates
         yield "time", "Time per phase", plots.render_timing(figures)
         yield "round", "One round in detail", plots.ROUND
         yield "lineage", "Lineage and digests", sections.render_lineage(figures)

@@ -41,7 +41,7 @@ def render_progress(figures: ReportData) -> Raw:
     """The plots that everybody sees: the main metric, the loss, and the privacy budget."""
     if not figures.records:
         return markup.note("No round has started yet.")
-    plots = _render_plots([*curves.select_main(figures.curves), *figures.budget], figures)
+    plots = render_plots([*curves.select_main(figures.curves), *figures.budget], figures)
     if plots:
         return markup.join([plots, _NO_SCRIPT])
     is_private = result.keeps_scores_private(figures.training)
@@ -52,19 +52,14 @@ def render_other_metrics(figures: ReportData) -> Raw:
     left_out = figures.omitted_metrics
     more = f"Showing the first {curves.MAX_METRICS} metrics; {left_out} more are omitted."
     main = curves.select_main(figures.curves)
-    plots = _render_plots([one for one in figures.curves if one not in main], figures)
+    plots = render_plots([one for one in figures.curves if one not in main], figures)
     return markup.join([plots, markup.note(more if left_out else "")])
-
-
-def render_updates(figures: ReportData) -> Raw:
-    """The plots of update norms and cosines; empty if none were recorded."""
-    return _render_plots(figures.updates, figures)
 
 
 def render_timing(figures: ReportData) -> Raw:
     table = _fold_numbers("time-data", figures, lambda: sections.render_timing(figures))
     waited = waiting_text.describe(figures.training.spec, figures.records)
-    return markup.join([_TIMING, markup.note(waited) if waited else None, table])
+    return markup.join([_TIMING, markup.note(waited), table])
 
 
 def _fold_numbers(key: str, figures: ReportData, render_table: Callable[[], Raw]) -> Raw:
@@ -72,7 +67,7 @@ def _fold_numbers(key: str, figures: ReportData, render_table: Callable[[], Raw]
     return markup.collapsible("Show the numbers", inside, key=key)
 
 
-def _render_plots(shown: Sequence[Curve], figures: ReportData) -> Raw:
+def render_plots(shown: Sequence[Curve], figures: ReportData) -> Raw:
     plots = [_render_plot(one, figures) for one in shown]
     return element("div", *plots, class_="plots") if plots else Raw()
 
