@@ -29,7 +29,7 @@ def mean_of(
     precision: str = "Float32",
     out: Mapping[str, Array] | None = None,
 ) -> Mapping[str, Array]:
-    """The weighted mean of updates, in fp32. The updates hold fp32, fp16, or bf16 as uint16.
+    """The weighted mean of updates, in fp32. The updates hold fp32, or bf16 as uint16.
 
     weights: positive numbers, which `mean_of` divides by their sum. out: arrays to write the mean
     into.
@@ -44,6 +44,7 @@ def mean_of(
 
     def work() -> None:
         running = create_sum(precision)
+        wide = np.empty(PIECE_BYTES // 2, np.float32)
         while True:
             with lock:
                 piece = next(pieces, None)
@@ -52,7 +53,12 @@ def mean_of(
             name, start, stop = piece
             room = mean[name].reshape(-1)[start:stop]
             running.start(stop - start, exponents[name], room)
-            running.add_all([value[start:stop] for value in flat[name]], coefficients)
+            values = [value[start:stop] for value in flat[name]]
+            if values[0].dtype == np.float32:
+                running.add_all(values, coefficients)
+            else:  # the aggregator also widens encoded updates one at a time
+                for value, coefficient in zip(values, coefficients, strict=True):
+                    running.add(to_fp32(value, wide), coefficient)
             found = running.result()
             if found is not room:
                 np.copyto(room, found)

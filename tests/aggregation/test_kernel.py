@@ -34,28 +34,23 @@ def compiled(tmp_path_factory: pytest.TempPathFactory) -> Kernel:
 
 @needs_a_compiler
 @given(
-    kinds=st.lists(st.sampled_from(("F32", "BF16", "F16")), min_size=1, max_size=40),
+    number=st.integers(1, 40),
     count=st.integers(0, 400),
     strange=st.booleans(),
     seed=st.integers(0, 2**32 - 1),
 )
 @settings(max_examples=200, deadline=None)
 def test_the_kernel_gives_the_bits_of_numpy(
-    compiled: Kernel, kinds: list[str], count: int, strange: bool, seed: int
+    compiled: Kernel, number: int, count: int, strange: bool, seed: int
 ) -> None:
     rng = np.random.default_rng(seed)
     both: tuple[Sum, Sum] = (Float32Sum(), CompiledSum(compiled))
     for running in both:
         running.start(count)
     values, weights = [], []
-    for kind in kinds:
+    for _ in range(number):
         drawn = rng.choice(SPECIAL, count) if strange else rng.normal(size=count)
-        value = drawn.astype(np.float32)
-        if kind == "BF16":
-            value = (value.view(np.uint32) >> 16).astype(np.uint16)
-        elif kind == "F16":
-            value = np.clip(value, -6e4, 6e4).astype(np.float16)
-        values.append(value)
+        values.append(drawn.astype(np.float32))
         weights.append(float(rng.uniform(0, 1)))
     for running in both:
         running.add_all(values, weights)
@@ -82,21 +77,13 @@ def assert_same_bits(in_numpy: np.ndarray, in_c: np.ndarray) -> None:
 
 
 @needs_a_compiler
-@pytest.mark.parametrize("kind", ["F32", "BF16", "F16"])
 @pytest.mark.parametrize("number", range(1, 21))
-def test_any_number_of_updates_gives_the_bits_of_numpy(
-    compiled: Kernel, kind: str, number: int
-) -> None:
+def test_any_number_of_updates_gives_the_bits_of_numpy(compiled: Kernel, number: int) -> None:
     rng = np.random.default_rng(number)
     # The slices begin at the elements 0, 1 and 3, and 37 is no multiple of a vector register's
     # length
     for before, count in ((0, 0), (0, 1), (1, 37), (3, 1024)):
         drawn = rng.choice(STRANGE, (number, before + count)).astype(np.float32)
-        if kind == "BF16":
-            drawn = (drawn.view(np.uint32) >> 16).astype(np.uint16)
-        elif kind == "F16":
-            with np.errstate(over="ignore"):
-                drawn = drawn.astype(np.float16)
         values = [row[before:] for row in drawn]
         weights = rng.uniform(0, 1, number).tolist()
         in_numpy, one_by_one, at_once = Float32Sum(), CompiledSum(compiled), CompiledSum(compiled)

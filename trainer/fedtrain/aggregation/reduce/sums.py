@@ -1,9 +1,9 @@
 """Computes the weighted sum of updates, one piece of a tensor at a time.
 
 This is where FedAvg's sum is computed. At the default precision, `CompiledSum.add_all` passes the
-updates to `fedtrain_add_fp32` (or `fedtrain_add_bf16`) in kernel/kernel.c. Without that compiled
-library, `Float32Sum._accumulate` computes the same bits with numpy, and it is the easier one to
-read. To step through it in a debugger, turn the library off with FEDTRAIN_KERNEL="".
+updates to `fedtrain_add_fp32` in kernel/kernel.c. Without that compiled library,
+`Float32Sum._accumulate` computes the same bits with numpy, and it is the easier one to read. To
+step through it in a debugger, turn the library off with FEDTRAIN_KERNEL="".
 
 A `Sum` adds updates elementwise, in the order of the calls of `add`. The sums' bytes therefore
 depend neither on the size of the pieces nor on the thread or shard that sums a piece. A `Sum` has
@@ -16,8 +16,8 @@ one of three precisions:
 """
 
 import math
-from collections.abc import Iterator, Sequence
-from typing import Any, Protocol
+from collections.abc import Sequence
+from typing import Protocol
 
 import numpy as np
 
@@ -42,7 +42,7 @@ class Sum(Protocol):
         """
 
     def add(self, value: Array, coefficient: float) -> None:
-        """Add `coefficient * value`, where `value` is flat fp32, fp16, or bf16 as uint16."""
+        """Add `coefficient * value`, where `value` is flat fp32."""
 
     def add_all(self, values: Sequence[Array], coefficients: Sequence[float]) -> None:
         """Add several values in order, with the same bits as a call of `add` for each value."""
@@ -75,13 +75,7 @@ def fixed_point_exponent(absmax: float) -> int:
 
 
 class Float32Sum(Sum):
-    """Sums in fp32, with a partial sum for every `GROUP` updates.
-
-    `Float32Sum` sums bf16 elements in pairs. The even elements of a piece go into one half of the
-    accumulators, and the odd elements into the other half. One shift or mask of 32-bit words
-    converts each half to fp32. The sum has the same bits as if all elements had been converted to
-    fp32 first.
-    """
+    """Sums in fp32, with a partial sum for every `GROUP` updates."""
 
     def __init__(self) -> None:
         self._buffers = np.empty((3, 0), np.float32)
@@ -96,19 +90,13 @@ class Float32Sum(Sum):
         if out is not None:
             self._partial = out
         self._added = 0
-        self._paired = False
 
     def add(self, value: Array, coefficient: float) -> None:
         if self._added and self._added % GROUP == 0:
             self._flush_partial()
-        self._arrange(value.dtype == np.uint16)
-        weight = np.float32(coefficient)
         # `check_finite` detects infinite sums later.
         with np.errstate(over="ignore", invalid="ignore"):
-            if self._paired:
-                self._add_pairs(value, weight)
-            else:
-                self._accumulate(slice(None), to_fp32(value, self._scratch), weight)
+            self._accumulate(value, np.float32(coefficient))
         self._added += 1
 
     def result(self) -> Array:
@@ -116,29 +104,15 @@ class Float32Sum(Sum):
             self._total.fill(0)
             return self._total
         self._flush_partial()
-        if self._paired:
-            self._total, self._paired = self._rearrange(self._total), False
         return self._total
 
-    def _add_pairs(self, value: Array, weight: Any) -> None:
-        half = value.size // 2
-        words, wide = value[: 2 * half].view(np.uint32), self._scratch[:half]
-        np.left_shift(words, np.uint32(16), out=wide.view(np.uint32))
-        self._accumulate(slice(0, half), wide, weight)
-        np.bitwise_and(words, np.uint32(0xFFFF0000), out=wide.view(np.uint32))
-        self._accumulate(slice(half, 2 * half), wide, weight)
-        if value.size % 2:
-            self._accumulate(slice(-1, None), to_fp32(value[-1:], self._scratch), weight)
-
-    def _accumulate(self, where: slice, value: Array, weight: Any) -> None:
+    def _accumulate(self, value: Array, weight: np.float32) -> None:
         """Compute `partial += weight * value`. The first update of a group overwrites `partial`."""
-        partial = self._partial[where]
-        is_first_of_group = self._added % GROUP == 0
-        if is_first_of_group:
+        partial = self._partial
+        if self._added % GROUP == 0:
             np.multiply(value, weight, out=partial)
         else:
-            product = self._scratch[: value.size]
-            np.multiply(value, weight, out=product)
+            product = np.multiply(value, weight, out=self._scratch)
             np.add(partial, product, out=partial)
 
     def _flush_partial(self) -> None:
@@ -148,27 +122,6 @@ class Float32Sum(Sum):
         else:
             with np.errstate(over="ignore", invalid="ignore"):
                 np.add(self._total, self._partial, out=self._total)
-
-    def _arrange(self, paired: bool) -> None:
-        """If `paired`, put sums of even elements before those of odd ones; else undo that."""
-        if self._added and paired != self._paired:
-            self._total = self._rearrange(self._total)
-            self._partial = self._rearrange(self._partial)
-        self._paired = paired
-
-    def _rearrange(self, sums: Array) -> Array:
-        """Reorder `sums` from the tensor's order to even elements before odd ones, or back.
-
-        The result is in the old scratch array, and `sums` becomes the new scratch array.
-        """
-        other, self._scratch = self._scratch, sums
-        half = sums.size // 2
-        for parity, part in enumerate((slice(0, half), slice(half, 2 * half))):
-            alternate = slice(parity, 2 * half, 2)
-            source, target = (part, alternate) if self._paired else (alternate, part)
-            other[target] = sums[source]
-        other[2 * half :] = sums[2 * half :]
-        return other
 
 
 class CompiledSum(Float32Sum):
@@ -185,31 +138,15 @@ class CompiledSum(Float32Sum):
         self.add_all((value,), (coefficient,))
 
     def add_all(self, values: Sequence[Array], coefficients: Sequence[float]) -> None:
-        for start, stop in self._split_runs(values):
+        start = 0
+        while start < len(values):
             first = self._added % GROUP == 0
             if self._added and first:
                 self._flush_partial()
-            run = values[start:stop]
-            if run[0].dtype == np.float16:
-                run = [to_fp32(run[0], self._scratch)]
-            self._compiled.add(self._partial, run, coefficients[start:stop], first)
+            # The values of one call must belong to one partial sum.
+            stop = min(len(values), start + GROUP - self._added % GROUP)
+            self._compiled.add(self._partial, values[start:stop], coefficients[start:stop], first)
             self._added += stop - start
-
-    def _split_runs(self, values: Sequence[Array]) -> Iterator[tuple[int, int]]:
-        """Yield (start, stop) of each part of `values` that the C library can add in one call.
-
-        All values of a part have one dtype and belong to one partial sum. A part has only one fp16
-        array, because the scratch array has room for one conversion.
-        """
-        start = 0
-        while start < len(values):
-            most = 1 if values[start].dtype == np.float16 else GROUP - self._added % GROUP
-            stop = start + 1
-            while (
-                stop < min(len(values), start + most) and values[stop].dtype == values[start].dtype
-            ):
-                stop += 1
-            yield start, stop
             start = stop
 
 
@@ -229,7 +166,6 @@ class Float64Sum(Sum):
 
     def add(self, value: Array, coefficient: float) -> None:
         with np.errstate(over="ignore", invalid="ignore"):
-            value = to_fp32(value, self._wide)
             np.multiply(value, np.float64(coefficient), out=self._product)
             np.add(self._total, self._product, out=self._total)
 
@@ -261,7 +197,7 @@ class ExactSum(Sum):
     def add(self, value: Array, coefficient: float) -> None:
         scaled = np.float64(math.ldexp(coefficient, self._exponent))
         with np.errstate(over="ignore", invalid="ignore"):
-            np.multiply(to_fp32(value, self._wide), scaled, out=self._term)
+            np.multiply(value, scaled, out=self._term)
             np.rint(self._term, out=self._term)
             np.add(self._total, self._term, out=self._total, dtype=np.int64, casting="unsafe")
 
@@ -273,14 +209,11 @@ class ExactSum(Sum):
 
 
 def to_fp32(value: Array, out: Array) -> Array:
-    """Convert `value` to fp32 in the array `out`; return `value` itself if it is fp32 already."""
+    """Convert bf16, held as uint16, to fp32 in the array `out`; return fp32 values as they are."""
     if value.dtype == np.float32:
         return value
     wide = out[: value.size]
-    if value.dtype == np.uint16:
-        np.left_shift(value, np.uint32(16), out=wide.view(np.uint32), dtype=np.uint32)
-    else:
-        np.copyto(wide, value)
+    np.left_shift(value, np.uint32(16), out=wide.view(np.uint32), dtype=np.uint32)
     return wide
 
 
