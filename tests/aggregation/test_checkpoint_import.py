@@ -28,6 +28,7 @@ from fedtrain.contract import (
     find_reading,
 )
 from fedtrain.errors import DataError
+from fedtrain.files import codecs
 from fedtrain.files.layout import plan
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.schema import Schema
@@ -76,7 +77,7 @@ def test_floating_tensors_become_fp32_and_others_stay(tmp_path: Path) -> None:
 
 @given(st.lists(st.integers(0, 2**16 - 1), min_size=1))
 def test_bfloat16_is_widened_exactly(bits: list[int]) -> None:
-    ours = checkpoint_import._to_fp32(np.array(bits, np.uint16), "BF16")
+    ours = codecs.to_fp32(np.array(bits, np.uint16))
     assert ours.tobytes() == b"".join(struct.pack("<HH", 0, value) for value in bits)
 
 

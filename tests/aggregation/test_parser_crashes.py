@@ -57,10 +57,10 @@ def test_a_crash_during_inspection_refuses_only_the_inspected_update(
 ) -> None:
     inspect = headers.inspect
 
-    def crashing(intake: Any, participant: str, attempt: int) -> Any:
+    def crashing(intake: Any, participant: str, *others: int) -> Any:
         if participant == "b":
             crash(how)
-        return inspect(intake, participant, attempt)
+        return inspect(intake, participant, *others)
 
     monkeypatch.setattr(headers, "inspect", crashing)
     federation = honest(a_federation, a_delta).with_update("b", a_delta(2))
@@ -76,12 +76,12 @@ def test_an_inspection_that_was_killed_once_is_repeated(
     inspect = headers.inspect
     federation = honest(a_federation, a_delta)
 
-    def killed_once(intake: Any, participant: str, attempt: int) -> Any:
+    def killed_once(intake: Any, participant: str, *others: int) -> Any:
         flag = federation.root / f"killed-{participant}"
         if not flag.exists():
             flag.touch()
             os.kill(os.getpid(), signal.SIGKILL)
-        return inspect(intake, participant, attempt)
+        return inspect(intake, participant, *others)
 
     monkeypatch.setattr(headers, "inspect", killed_once)
     assert federation.aggregate(threads=2).result["verdicts"] == ".."

@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 
 from fedtrain.aggregation.manifest_builder import RoundResult, build_manifest
-from fedtrain.aggregation.reduce.passes import UnitPass
+from fedtrain.aggregation.reduce.passes import Pass
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
 from fedtrain.aggregation.reduce.update_reader import BufferPool, UnitReader, Update
 from fedtrain.aggregation.round import PIECE
@@ -24,7 +24,13 @@ from fedtrain.aggregation.update_loader import load_updates
 from fedtrain.aggregation.validate import acceptance, verdicts
 from fedtrain.aggregation.validate.acceptance import Candidates
 from fedtrain.aggregation.validate.headers import Requirements
-from fedtrain.aggregation.work_units import EncodedTensor, Unit, plan_encoding, split_pieces
+from fedtrain.aggregation.work_units import (
+    EncodedTensor,
+    Unit,
+    plan_encoding,
+    split_pieces,
+    split_units,
+)
 from fedtrain.common.job_log import Stopwatch, log
 from fedtrain.contract import (
     GATHERED_LABEL,
@@ -44,7 +50,7 @@ from fedtrain.sealing import fixed_point
 from fedtrain.sealing.summed_updates import Member, UpdateSet
 
 
-class MaskedSumPass(UnitPass):
+class MaskedSumPass(Pass[Unit]):
     """Adds all sealed updates modulo 2^32, and writes the sum to a file."""
 
     def __init__(
@@ -54,7 +60,7 @@ class MaskedSumPass(UnitPass):
         findings: ReportBuilder,
         file: TensorWriter,
     ) -> None:
-        super().__init__(tensors, updates, findings)
+        super().__init__(split_units(tensors), updates, findings)
         self._file = file
 
     def process(self, number: int, unit: Unit, buffers: BufferPool) -> None:

@@ -319,7 +319,6 @@ class AggregationRound:
         return acceptance.find_invalid(candidates, report, self.algorithm, self._list_tensors)
 
     def _list_tensors(self, participant: str) -> list[TensorType]:
-        """List the tensors in a participant's update file."""
         tensors = self.tensors
         if (rank := self._ranks.get(participant)) is not None:
             tensors = plan_encoding(narrow_schema(self.schema, rank), self.codec)

@@ -26,24 +26,25 @@ def load_updates(
     attempts = tuple(sorted(attempts))
     updates, claims, rejections = {}, [], []
     for number, one in enumerate(headers.inspect_all(required, attempts, threads)):
+        if isinstance(one, Rejection):
+            rejections.append(one)
+            continue
         try:
-            fd = _open_update(required, one)
+            fd = _open_update(required, *attempts[number])
         except (InvalidUpdate, TensorFileError) as error:
             rejections.append(Rejection(candidate=number, reason=error.reason, sentence=str(error)))
             continue
         opened.callback(os.close, fd)
         updates[number] = Update(number, fd, one.offsets)
-        claims.append(one.to_claim(number))
+        claims.append(one.claim)
     own = PassReport(refusals=tuple(rejections), claims=tuple(claims))
     report = merge_reports(peers.all_gather(0, own))
     candidates = Candidates(attempts=attempts, claims={c.candidate: c for c in report.claims})
     return reject_and_log(candidates, report.refusals), updates
 
 
-def _open_update(required: headers.Requirements, one: headers.Inspection) -> int:
-    if one.reason is not None:
-        raise InvalidUpdate(one.reason, one.message)
-    folder = headers.open_folder(required.root, required.folder(one.participant, one.attempt))
+def _open_update(required: headers.Requirements, participant: str, attempt: int) -> int:
+    folder = headers.open_folder(required.root, required.folder(participant, attempt))
     try:
         return open_regular(UPDATE_FILE, folder)
     finally:

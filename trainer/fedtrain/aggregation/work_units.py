@@ -50,8 +50,7 @@ class EncodedTensor:
         """The range of `stored` that holds elements [start, stop) of the model's tensor."""
         if self.codec is None or stored.part is None:
             return start, stop
-        first, last = self.codec.part_range(stored.part, start, stop)
-        return first, last
+        return self.codec.part_range(stored.part, start, stop)
 
 
 @dataclass(frozen=True, slots=True)

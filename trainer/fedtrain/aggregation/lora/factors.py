@@ -7,7 +7,7 @@ numbers for each.
 """
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -69,13 +69,9 @@ class PairPass(Pass[Pair]):
     """A pass over the pairs of factors that this shard owns."""
 
     def __init__(self, owned: Sequence[Pair], factors: Factors, findings: ReportBuilder) -> None:
-        super().__init__(factors.updates, findings)
+        super().__init__(owned, factors.updates, findings)
         self.factors = factors
-        self._owned = owned
         self._layouts = factors.update_layouts()
-
-    def units(self) -> Iterator[Pair]:
-        return iter(self._owned)
 
     def read_trained(
         self, position: int, spec: TensorSpec, base: Array, buffers: BufferPool
@@ -121,7 +117,8 @@ class ProductPass(PairPass):
                     f"the product of {pair.a.name[:80]!a} and its B is above {MAX_PRODUCT_NORM:.1e}"
                 )
                 candidate = self.updates[position].candidate
-                self.findings.reject(candidate, "TooLarge", message, (self._schema_index(pair), 0))
+                at = self.factors.base.schema.tensors.index(pair.a), 0
+                self.findings.reject(candidate, "TooLarge", message, at)
             terms.append((weight, *_add_remaining(b, a, base[pair.b.name], base[pair.a.name])))
         for spec in specs:
             tiles = TileHasher(self.findings.algorithm)
@@ -136,10 +133,6 @@ class ProductPass(PairPass):
             flat = factor.astype(np.float32).reshape(-1)
             check_finite(flat, spec.name)
             self.factors.model_file.write(spec.name, 0, flat)
-
-    def _schema_index(self, pair: Pair) -> int:
-        """The position of an adapter pair's factor A among the schema's tensors."""
-        return self.factors.base.schema.tensors.index(pair.a)
 
 
 class ResidualPass(PairPass):

@@ -8,18 +8,18 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from fedtrain.aggregation.reduce.passes import UnitPass
+from fedtrain.aggregation.reduce.passes import Pass
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
 from fedtrain.aggregation.reduce.update_reader import BufferPool, UnitReader, Update
 from fedtrain.aggregation.storage.strategy_state import StrategyState
 from fedtrain.aggregation.validate.values import abs_max
-from fedtrain.aggregation.work_units import ROW, EncodedTensor, Unit, split_pieces
+from fedtrain.aggregation.work_units import ROW, EncodedTensor, Unit, split_pieces, split_units
 
 FP64_BUFFER_BYTES = 8 * 1024 * 1024
 """Bytes that one thread uses for fp64 copies of the updates' values."""
 
 
-class MeasurePass(UnitPass):
+class MeasurePass(Pass[Unit]):
     """Measures the updates' norms, and their inner products if `products` is true.
 
     center: name of a tensor in the strategy's state that is measured like an update, or None.
@@ -36,7 +36,7 @@ class MeasurePass(UnitPass):
         state: StrategyState,
         center: str | None,
     ) -> None:
-        super().__init__(tensors, updates, findings)
+        super().__init__(split_units(tensors), updates, findings)
         self._products = products
         self._state = state
         self._center = center

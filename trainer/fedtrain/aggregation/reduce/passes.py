@@ -5,7 +5,7 @@ Each thread takes one unit at a time: a range of a tensor, or a layer's pair of 
 
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
@@ -15,24 +15,25 @@ from fedtrain.aggregation.reduce.update_reader import BufferPool, Update
 from fedtrain.aggregation.shard_report import PassReport
 from fedtrain.aggregation.storage.reader import GlobalModel
 from fedtrain.aggregation.storage.tile_hashes import TileHasher
-from fedtrain.aggregation.work_units import EncodedTensor, Unit, split_units
 from fedtrain.files.layout import numpy_dtype
 from fedtrain.files.schema import TensorSpec
 from fedtrain.files.tensorfile import PIECE_BYTES, TensorWriter, bytes_of
 
 
 class Pass[J](ABC):
-    """A multithreaded pass over `updates`, the accepted updates in participant order."""
+    """A multithreaded pass over `updates`, the accepted updates in participant order.
 
-    def __init__(self, updates: Sequence[Update], findings: ReportBuilder) -> None:
+    `units` are the ranges or pairs of tensors that threads read independently of each other.
+    """
+
+    def __init__(
+        self, units: Iterable[J], updates: Sequence[Update], findings: ReportBuilder
+    ) -> None:
+        self._units = enumerate(units)
         self.updates = updates
         self.findings = findings
         self._lock = threading.Lock()
         self._failed = threading.Event()
-
-    @abstractmethod
-    def units(self) -> Iterator[J]:
-        """The ranges or pairs of tensors that threads read independently of each other."""
 
     @abstractmethod
     def process(self, number: int, unit: J, buffers: BufferPool) -> None:
@@ -43,9 +44,8 @@ class Pass[J](ABC):
 
         Raises the FedtrainError of a thread, and OSError if the exchange volume fails.
         """
-        units = enumerate(self.units())
         with ThreadPoolExecutor(max(1, threads), "pass") as pool:
-            workers = [pool.submit(self._run_worker, units) for _ in range(max(1, threads))]
+            workers = [pool.submit(self._run_worker) for _ in range(max(1, threads))]
             try:
                 for worker in workers:
                     worker.result()
@@ -58,33 +58,20 @@ class Pass[J](ABC):
         """Whether another thread has failed, so that this thread's work is useless."""
         return self._failed.is_set()
 
-    def _run_worker(self, units: Iterator[tuple[int, J]]) -> None:
+    def _run_worker(self) -> None:
         buffers = BufferPool()
         try:
             # `check_and_sum_squares` detects overflows itself.
             with np.errstate(over="ignore", invalid="ignore"):
                 while not self._failed.is_set():
                     with self._lock:
-                        following = next(units, None)
+                        following = next(self._units, None)
                     if following is None:
                         return
                     self.process(*following, buffers)
         except BaseException:
             self._failed.set()
             raise
-
-
-class UnitPass(Pass[Unit]):
-    """A pass over this shard's `tensors`, one range at a time."""
-
-    def __init__(
-        self, tensors: Sequence[EncodedTensor], updates: Sequence[Update], findings: ReportBuilder
-    ) -> None:
-        super().__init__(updates, findings)
-        self.tensors = tensors
-
-    def units(self) -> Iterator[Unit]:
-        return split_units(self.tensors)
 
 
 def copy_frozen(

@@ -23,7 +23,6 @@ class ReportBuilder:
 
     def __init__(self, algorithm: str, *, per_tensor: bool = False) -> None:
         self.algorithm = algorithm
-        self._has_rejections = threading.Event()
         self._per_tensor = per_tensor
         self._lock = threading.Lock()
         self._rejections: dict[int, Rejection] = {}
@@ -40,7 +39,7 @@ class ReportBuilder:
     @property
     def has_rejections(self) -> bool:
         """Whether a thread has rejected an update in this pass over the updates."""
-        return self._has_rejections.is_set()
+        return bool(self._rejections)
 
     def reject(self, candidate: int, reason: str, message: str, at: tuple[int, int]) -> None:
         """Reject an update. Of several faults, the first in schema order counts."""
@@ -49,7 +48,6 @@ class ReportBuilder:
             known = self._rejections.get(candidate)
             if known is None or at < known.at:
                 self._rejections[candidate] = rejection
-            self._has_rejections.set()
 
     def add_hashes(self, source: str, tensor: str, start: int, tiles: bytes) -> None:
         """Add the hashes of consecutive tiles, which begin at element `start` of `tensor`."""

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from fedtrain.aggregation.reduce.passes import UnitPass
+from fedtrain.aggregation.reduce.passes import Pass
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
 from fedtrain.aggregation.reduce.step_encoder import REMAINDER, PatchFile, StepEncoder
 from fedtrain.aggregation.reduce.sums import Sum
@@ -24,7 +24,7 @@ from fedtrain.aggregation.reduce.update_reader import BufferPool, UnitReader, Up
 from fedtrain.aggregation.storage.reader import GlobalModel
 from fedtrain.aggregation.storage.strategy_state import StrategyState, tensor_name
 from fedtrain.aggregation.storage.tile_hashes import TileHasher
-from fedtrain.aggregation.work_units import EncodedTensor, Unit, split_pieces
+from fedtrain.aggregation.work_units import EncodedTensor, Unit, split_pieces, split_units
 from fedtrain.errors import ContractError, DataError
 from fedtrain.files.layout import Array, numpy_dtype
 from fedtrain.files.schema import TensorSpec
@@ -73,7 +73,7 @@ class ServerStep:
     patch: PatchFile | None = None
 
 
-class ReducePass(UnitPass):
+class ReducePass(Pass[Unit]):
     """Reads all updates once, sums them, and writes the next global model."""
 
     def __init__(
@@ -86,7 +86,7 @@ class ReducePass(UnitPass):
         weighting: Weighting,
         server: ServerStep,
     ) -> None:
-        super().__init__(tensors, updates, findings)
+        super().__init__(split_units(tensors), updates, findings)
         self._piece = piece
         self._weighting = weighting
         self._server = server

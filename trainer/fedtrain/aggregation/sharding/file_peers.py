@@ -50,7 +50,10 @@ _GONE = frozenset({errno.ENOENT, errno.ESTALE})
 
 
 class FilePeers:
-    """The `Peers` of shard `index`. Raises ContractError (BadTask) if there is no such shard."""
+    """The `Peers` of shard `index`. Raises ContractError (BadTask) if there is no such shard.
+
+    Use it as a context manager around the aggregation, so that the others learn when it ends.
+    """
 
     def __init__(
         self, task: AggregateTask, root: Path, index: int, *, timeout: float = PEER_TIMEOUT
@@ -104,11 +107,10 @@ class FilePeers:
     @contextlib.contextmanager
     def publication(self) -> Iterator[UnpublishedFolder]:
         """The folder that all shards write to. Raises AlreadyPublished."""
-        with (
-            self._detect_published(),
-            MergedPublication(self._output, self._folder / "files") as place,
-        ):
-            yield place
+        # The folder stays afterwards, since other shards may still use it; pruning removes it.
+        with self._detect_published():
+            make_folder(self._folder / "files")
+            yield MergedPublication(self._output, self._folder / "files")
 
     def _write_report(self, number: int, report: PassReport) -> PassReport:
         """Write this shard's report, unless an earlier pod did; return the written report."""
@@ -146,7 +148,6 @@ class FilePeers:
             time.sleep(next(delays))
 
     def _read_reports(self, number: int, reports: dict[int, PassReport]) -> None:
-        """Add the other shards' reports to `reports`."""
         # List the folder, because NFS clients cache for a long time that a file is missing.
         names = set(os.listdir(self._folder))
         for index in range(self.count):

@@ -5,13 +5,13 @@ import os
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Protocol, Self
+from typing import Protocol
 
 from fedtrain.aggregation.shard_report import PassReport
 from fedtrain.contract import MANIFEST_FILE, AggregateTask
 from fedtrain.errors import TryAgain
 from fedtrain.files.modelfiles import INDEX_SUFFIX
-from fedtrain.files.publication import Publication, make_folder, read_receipt
+from fedtrain.files.publication import Publication, read_receipt
 
 
 class UnpublishedFolder(Protocol):
@@ -30,16 +30,11 @@ class AlreadyPublished(Exception):
 class Peers(Protocol):
     """Connects one shard to all the others, so that they make the same decisions.
 
-    Use it as a context manager around the aggregation, so that the others learn when this shard
-    ends. Of the `count` shards, the one with `index` 0 publishes the model.
+    Of the `count` shards, the one with `index` 0 publishes the model.
     """
 
     index: int
     count: int
-
-    def __enter__(self) -> Self: ...
-
-    def __exit__(self, *_: object) -> None: ...
 
     def all_gather(self, number: int, report: PassReport) -> list[PassReport]:
         """Return all shards' reports on pass `number`, by index. Raises AlreadyPublished."""
@@ -56,12 +51,6 @@ class SingleShard:
 
     def __init__(self, task: AggregateTask, root: Path) -> None:
         self._folder = root / task.output
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        pass
 
     def all_gather(self, number: int, report: PassReport) -> list[PassReport]:
         return [report]
@@ -81,13 +70,6 @@ class MergedPublication:
     def __init__(self, output: Path, path: Path) -> None:
         self._output = output
         self.path = path
-
-    def __enter__(self) -> Self:
-        make_folder(self.path)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        """Keep the shared folder, since other shards may still use it; pruning removes it."""
 
     def commit(self, text: str, files: dict[str, str] | None = None) -> str:
         """Publish `files`, the manifest, and the model files that the indexes in `files` name."""

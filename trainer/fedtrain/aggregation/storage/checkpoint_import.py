@@ -23,7 +23,7 @@ from fedtrain.contract import (
 )
 from fedtrain.errors import DataError
 from fedtrain.files import codecs, model_config, model_history
-from fedtrain.files.layout import FLOATING, Array, TensorFileError, TensorInfo, numpy_dtype
+from fedtrain.files.layout import FLOATING, TensorFileError, TensorInfo, numpy_dtype
 from fedtrain.files.manifest import Manifest
 from fedtrain.files.modelfiles import ModelFiles, open_model
 from fedtrain.files.publication import Publication, read_receipt
@@ -110,19 +110,12 @@ def _copy_tensor(model: ModelFiles, info: TensorInfo, writer: TensorWriter, name
     for start in range(0, info.count, step):
         piece = model.read(info.name, start, min(start + step, info.count))
         if info.dtype in FLOATING:
-            piece = _to_fp32(piece, info.dtype)
+            with np.errstate(over="ignore"):  # F64 is rounded to nearest, and may overflow
+                piece = codecs.to_fp32(piece).astype(np.float32, copy=False)
             if not np.isfinite(piece).all():
                 message = f"tensor {info.name[:80]!a} holds values that are not finite in fp32"
                 raise TensorFileError("NotFinite", message)
         writer.write(name, start, piece)
-
-
-def _to_fp32(piece: Array, dtype: str) -> Array:
-    """Convert floating values to fp32: exact for BF16 and F16, rounded to nearest for F64."""
-    if dtype == "BF16":
-        return codecs.to_fp32(piece)
-    with np.errstate(over="ignore"):
-        return piece.astype(np.float32, copy=False)
 
 
 def _build_manifest(

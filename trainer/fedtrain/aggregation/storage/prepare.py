@@ -82,7 +82,6 @@ def is_locked(error: OSError, folder: Path) -> bool:
 
 
 def _probe_writable(folder: Path) -> None:
-    """Write and remove a test file."""
     path = folder / f".tmp-probe-{uuid.uuid4().hex}"
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o660)
     try:

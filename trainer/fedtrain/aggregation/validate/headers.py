@@ -5,19 +5,17 @@ processes. Tensor values are checked later, while they are summed. A faulty upda
 a reason, never repaired. A failing volume (EIO, ESTALE) is nobody's fault, and raises OSError.
 """
 
-import dataclasses
 import json
 import os
 import re
-import struct
 from collections.abc import Mapping, Sequence
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import asdict, dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, Self
+from typing import Any
 
 from fedtrain.aggregation.readings import parse_reading
-from fedtrain.aggregation.shard_report import Claim
+from fedtrain.aggregation.shard_report import Claim, Rejection
 from fedtrain.aggregation.validate.subprocesses import Crashed, run_in_subprocesses
 from fedtrain.aggregation.validate.values import InvalidUpdate
 from fedtrain.aggregation.work_units import EncodedTensor
@@ -89,102 +87,67 @@ class Requirements:
 
 @dataclass(frozen=True, slots=True)
 class Inspection:
-    """The result of checking one update's receipt and header; `reason` is None if both are valid.
+    """An update whose receipt and header are valid.
 
     `offsets` holds the position of each tensor in the file, so that the parent process never has to
-    parse it. `Claim` describes the other fields.
+    parse it.
     """
 
-    participant: str
-    attempt: int
-    reason: str | None = None
-    message: str = ""
-    _: KW_ONLY
-    samples: int = 0
-    digest: str = ""
-    size: int = 0
-    epsilon: float | None = None
-    length: float = 0.0
-    signed: Mapping[str, Any] = field(default_factory=dict)
-    encrypted_seeds: Mapping[str, str] = field(default_factory=dict)
-    reading: int | None = None
-    offsets: tuple[int, ...] = ()
-
-    def to_claim(self, number: int) -> Claim:
-        return Claim(
-            candidate=number,
-            samples=self.samples,
-            digest=self.digest,
-            size=self.size,
-            length=self.length,
-            epsilon=self.epsilon,
-            signed=self.signed,
-            boxes=self.encrypted_seeds,
-            reading=self.reading,
-        )
-
-    def encode(self) -> bytes:
-        """Encode the inspection's result as bytes for the parent process, which calls `decode`."""
-        fields = (field.name for field in dataclasses.fields(self))
-        head = {name: getattr(self, name) for name in fields if name != "offsets"}
-        text = json.dumps(head).encode()
-        offsets = struct.pack(f"<{len(self.offsets)}q", *self.offsets)
-        return struct.pack("<Q", len(text)) + text + offsets
-
-    @classmethod
-    def decode(cls, data: bytes) -> Self:
-        end = 8 + int.from_bytes(data[:8], "little")
-        head = json.loads(data[8:end])
-        offsets = struct.unpack(f"<{(len(data) - end) // 8}q", data[end:])
-        return cls(**head, offsets=offsets)
+    claim: Claim
+    offsets: tuple[int, ...]
 
 
 def inspect_all(
     required: Requirements, candidates: Sequence[tuple[str, int]], parallelism: int
-) -> list[Inspection]:
+) -> list[Inspection | Rejection]:
     """Inspect each update in a child process, and return the results in order.
 
     A child may crash because the others used up the memory, so it is retried once on its own before
     the update is rejected (InspectionCrashed).
     """
     stopwatch = Stopwatch()
-    jobs = [partial(_inspect_in_child, required, *candidate) for candidate in candidates]
+    jobs = [
+        partial(_inspect_in_child, required, *candidate, number)
+        for number, candidate in enumerate(candidates)
+    ]
     memory = CHILD_MEMORY + 16 * required.header_limit
     answers = dict(run_in_subprocesses(jobs, parallelism, memory))
     for number, answer in answers.items():
         if isinstance(answer, Crashed):
             ((_, answers[number]),) = run_in_subprocesses([jobs[number]], 1, memory)
     inspected = [
-        _decode_result(*candidate, answers[number]) for number, candidate in enumerate(candidates)
+        _decode_result(name, number, answers[number]) for number, (name, _) in enumerate(candidates)
     ]
-    passed = sum(one.reason is None for one in inspected)
+    passed = sum(isinstance(one, Inspection) for one in inspected)
     log(f"inspected {len(inspected)} updates in {stopwatch.seconds:.1f} s: {passed} valid")
     return inspected
 
 
-def _inspect_in_child(required: Requirements, participant: str, attempt: int) -> bytes:
-    """Inspect an update in a child process; return the `Inspection` or the OSError as bytes."""
+def _inspect_in_child(required: Requirements, participant: str, attempt: int, number: int) -> bytes:
+    """Return the `Inspection`, the fields of a `Rejection`, or the volume's error, as JSON."""
+    answer: dict[str, Any]
     try:
-        return b"I" + inspect(required, participant, attempt).encode()
-    except OSError as error:
-        return b"E" + json.dumps([error.errno, error.strerror]).encode()
-
-
-def _decode_result(participant: str, attempt: int, answer: bytes | Crashed) -> Inspection:
-    if isinstance(answer, Crashed):
-        return Inspection(participant, attempt, "InspectionCrashed", answer.message)
-    if answer.startswith(b"E"):
-        code, text = json.loads(answer[1:])
-        raise OSError(code, f"{text} while the update of {participant} was read")
-    return Inspection.decode(answer[1:])
-
-
-def inspect(required: Requirements, participant: str, attempt: int) -> Inspection:
-    """Check an update's receipt and header. Raises OSError only if the volume fails."""
-    try:
-        return _inspect(required, participant, attempt)
+        valid = inspect(required, participant, attempt, number)
+        answer = {"claim": asdict(valid.claim), "offsets": valid.offsets}
     except (InvalidUpdate, TensorFileError) as rejection:
-        return Inspection(participant, attempt, rejection.reason, str(rejection)[:300])
+        answer = {"reason": rejection.reason, "sentence": str(rejection)[:300]}
+    except OSError as error:
+        answer = {"error": [error.errno, error.strerror]}
+    return json.dumps(answer).encode()
+
+
+def _decode_result(
+    participant: str, number: int, answer: bytes | Crashed
+) -> Inspection | Rejection:
+    if isinstance(answer, Crashed):
+        return Rejection(candidate=number, reason="InspectionCrashed", sentence=answer.message)
+    fields = json.loads(answer)
+    if "error" in fields:
+        code, text = fields["error"]
+        raise OSError(code, f"{text} while the update of {participant} was read")
+    if "reason" in fields:
+        return Rejection(candidate=number, **fields)
+    return Inspection(Claim(**fields["claim"]), tuple(fields["offsets"]))
 
 
 def open_folder(root: Path, relative: str) -> int:
@@ -209,13 +172,14 @@ def open_folder(root: Path, relative: str) -> int:
     return fd
 
 
-def _inspect(required: Requirements, participant: str, attempt: int) -> Inspection:
+def inspect(required: Requirements, participant: str, attempt: int, number: int) -> Inspection:
+    """Check update `number`. Raises InvalidUpdate, TensorFileError, and the volume's OSError."""
     folder = open_folder(required.root, required.folder(participant, attempt))
     try:
         receipt = _read_receipt(folder)
         _check_receipt(receipt, required, participant, attempt)
         with TensorFile.open(UPDATE_FILE, folder, header_limit=required.header_limit) as file:
-            return _check_file(file, receipt, required)
+            return _check_file(file, receipt, required, number)
     finally:
         os.close(folder)
 
@@ -305,7 +269,9 @@ def _step_length(receipt: Receipt) -> float:
     return (receipt.learning_rate or 0.0) * (receipt.norm or 0.0)
 
 
-def _check_file(file: TensorFile, receipt: Receipt, required: Requirements) -> Inspection:
+def _check_file(
+    file: TensorFile, receipt: Receipt, required: Requirements, number: int
+) -> Inspection:
     if file.size != receipt.size:
         message = f"the receipt says {receipt.size} bytes, but the file has {file.size}"
         raise InvalidUpdate("ReceiptMismatch", message)
@@ -313,21 +279,17 @@ def _check_file(file: TensorFile, receipt: Receipt, required: Requirements) -> I
     difference = required.schema(receipt.participant).find_difference(file.tensors.values())
     if difference is not None:
         raise InvalidUpdate("SchemaMismatch", difference)
-    begin = file.data_begin
-    return Inspection(
-        participant=receipt.participant,
-        attempt=receipt.attempt,
+    claim = Claim(
+        candidate=number,
         samples=receipt.samples,
         digest=receipt.digest,
         size=file.size,
         epsilon=None if required.task.budget is None else receipt.epsilon,
         length=_step_length(receipt) if required.counts_steps else 0.0,
         signed=_signed_fields(receipt) if required.task.roster is not None else {},
-        encrypted_seeds=receipt.seeds or {} if receipt.bound is not None else {},
+        boxes=receipt.seeds or {} if receipt.bound is not None else {},
         reading=parse_reading(file.metadata),
-        offsets=tuple(
-            begin + file.tensors[carrier.name].begin
-            for tensor in required.tensors
-            for carrier in tensor.parts
-        ),
     )
+    parts = (part for tensor in required.tensors for part in tensor.parts)
+    offsets = tuple(file.data_begin + file.tensors[part.name].begin for part in parts)
+    return Inspection(claim, offsets)

@@ -44,15 +44,14 @@ class Verdicts:
         missing: participants whose samples and digest the operator still needs.
         """
         rejected = {(entry.participant, entry.attempt): entry for entry in self.rejected}
-        reasons: dict[str, str] = {}
         keys: dict[str, str] = {}
         verdicts = ""
         for candidate in self.candidates:
             entry = rejected.get(candidate)
             if entry is not None and entry.reason not in keys:
                 keys[entry.reason] = _KEYS[len(keys) % len(_KEYS)]
-                reasons[keys[entry.reason]] = entry.reason
             verdicts += "." if entry is None else keys[entry.reason]
+        reasons = {key: reason for reason, key in keys.items()}
         result = {**measured, "verdicts": verdicts, "reasons": reasons}
         known = {entry.participant: entry for entry in self.accepted}
         filled = {name: known[name].receipt for name in missing if name in known}
