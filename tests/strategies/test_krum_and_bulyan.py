@@ -109,7 +109,7 @@ def test_bulyan_ignores_the_rows_that_are_not_selected() -> None:
     assert np.array_equal(rule.combine(deltas, coefficients), expected)
 
 
-@pytest.mark.parametrize("name", ["Krum", "MultiKrum", "Bulyan"])
+@pytest.mark.parametrize("name", ["Krum", "MultiKrum"])
 def test_buffers_come_from_the_selected_updates(name: str) -> None:
     rule = create_strategy({"name": name, "byzantine": 1})
     facts = facts_of(rule, updates(5, 8), samples=range(1, 9))

@@ -34,11 +34,6 @@ class UpdateStats:
     population: int = 0
 
 
-def uniform_weights(stats: UpdateStats) -> Array:
-    """Equal coefficients, 1 / K each, for rules that ignore sample counts."""
-    return np.full(len(stats.weights), 1 / len(stats.weights))
-
-
 class Strategy:
     """The base class of aggregation strategies, which behaves like FedAvg.
 

@@ -52,10 +52,6 @@ class Bulyan(Strategy):
             _mean_around(rows, median_of_sorted(rows), len(rows) - 2 * self.byzantine)
         )
 
-    def buffer_weights(self, stats: UpdateStats, coefficients: Array) -> Array:
-        """The weights of floating buffers: 1 / θ for each update that Krum chooses."""
-        return coefficients
-
 
 def _mean_around(rows: list[Array], center: Array, count: int) -> Array:
     """For each column of sorted rows, the mean of the `count` values closest to `center`.

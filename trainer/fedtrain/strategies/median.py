@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from fedtrain.files.layout import Array
-from fedtrain.strategies.base import Strategy, UpdateStats, uniform_weights
+from fedtrain.strategies.base import Strategy
 from fedtrain.strategies.sorting import median_of_sorted, normalize_zeros, sort_rows
 
 
@@ -21,10 +21,6 @@ class Median(Strategy):
     """
 
     name: ClassVar[str] = "Median"
-
-    def coefficients(self, stats: UpdateStats) -> Array:
-        """The coefficients, 1 / K each: all updates take part in the median."""
-        return uniform_weights(stats)
 
     def combine(self, stack: Array, coefficients: Array) -> Array:
         """The median of each column of the stacked deltas."""

@@ -10,7 +10,7 @@ from typing import ClassVar
 import numpy as np
 
 from fedtrain.files.layout import Array
-from fedtrain.strategies.base import Strategy, UpdateStats, uniform_weights
+from fedtrain.strategies.base import Strategy, UpdateStats
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,7 +30,7 @@ class Scaffold(Strategy):
 
     def coefficients(self, stats: UpdateStats) -> Array:
         """The coefficients of the deltas: 1 / |S| each."""
-        return uniform_weights(stats)
+        return np.full(len(stats.weights), 1 / len(stats.weights))
 
     def buffer_weights(self, stats: UpdateStats, coefficients: Array) -> Array:
         """Floating buffers take the plain mean of the participants' buffers."""

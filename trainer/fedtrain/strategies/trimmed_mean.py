@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from fedtrain.files.layout import Array
-from fedtrain.strategies.base import Strategy, UpdateStats, uniform_weights
+from fedtrain.strategies.base import Strategy
 from fedtrain.strategies.sorting import mean, normalize_zeros, sort_rows
 
 
@@ -22,10 +22,6 @@ class TrimmedMean(Strategy):
 
     name: ClassVar[str] = "TrimmedMean"
     trim: int
-
-    def coefficients(self, stats: UpdateStats) -> Array:
-        """The coefficients, 1 / K each, because each coordinate trims different participants."""
-        return uniform_weights(stats)
 
     def combine(self, stack: Array, coefficients: Array) -> Array:
         """The trimmed mean of each column of the stacked deltas."""
