@@ -48,7 +48,6 @@ def test_shards_are_read_as_one_model(folder: Path) -> None:
     whole = {name: array for shard in SHARDS for name, array in shard.items()}
     with open_model(folder) as model:
         assert list(model.tensors) == sorted(whole)
-        assert model.metadata == {"format": "pt"}
         assert model.size == sum(file.stat().st_size for file in folder.glob("*.safetensors"))
         for name, array in whole.items():
             assert np.array_equal(model.read(name).reshape(array.shape), array)
@@ -70,11 +69,7 @@ def test_a_single_file_is_a_model_too(tmp_path: Path, path: str) -> None:
         open_model(tmp_path / path) as model,
         TensorFile.open(tmp_path / "model.safetensors") as file,
     ):
-        assert (model.tensors, model.size, model.metadata) == (
-            file.tensors,
-            file.size,
-            file.metadata,
-        )
+        assert (model.tensors, model.size) == (file.tensors, file.size)
 
 
 def test_the_index_has_the_format_of_hugging_face_and_always_the_same_bytes(folder: Path) -> None:
@@ -91,12 +86,6 @@ def test_the_index_has_the_format_of_hugging_face_and_always_the_same_bytes(fold
     }
     files = {shard_name(number, 3): described(shard) for number, shard in enumerate(SHARDS)}
     assert index_text(dict(reversed(files.items()))) == text
-
-
-def test_a_tensor_cannot_be_put_into_two_files() -> None:
-    tensors = plan([("w", "F32", (2,))])
-    with pytest.raises(ValueError, match=r"'w' is in both one.safetensors and two.safetensors"):
-        index_text({"one.safetensors": tensors, "two.safetensors": tensors})
 
 
 def test_nothing_is_left_open_after_a_refusal(folder: Path) -> None:

@@ -1,5 +1,6 @@
 """fedtrain finds a rank that makes no progress, names the rank, and ends the command."""
 
+import faulthandler
 import os
 import signal
 import time
@@ -12,7 +13,7 @@ from fedtrain.contract import HANG_ENV
 from fedtrain.distributed import collective
 from fedtrain.supervisor import hang_detection
 from fedtrain.supervisor.hang_detection import describe_hang, find_hung_rank, find_stalled
-from fedtrain.supervisor.heartbeat import Beat, Heartbeat, read_beats, request_stacks
+from fedtrain.supervisor.heartbeat import STACK_SIGNAL, Beat, Heartbeat, read_beats, request_stacks
 
 pytestmark = [pytest.mark.processes, pytest.mark.real_python]
 
@@ -121,7 +122,9 @@ def test_the_heartbeat_is_written_to_a_file_that_other_processes_read(
     assert before <= last.at <= time.monotonic()
     (where,) = request_stacks(tmp_path / "outcome", {3: last}).values()
     assert Path(__file__).name in where
-    heart.close()
+    faulthandler.unregister(STACK_SIGNAL)
+    assert heart._stacks is not None
+    heart._stacks.close()
 
 
 @pytest.fixture

@@ -36,15 +36,13 @@ class ModelFiles:
     """A model opened for reading, in one file or several; a context manager.
 
     tensors: the model's tensors, sorted by name; `begin` and `end` are offsets in the tensor's own
-    file. size: bytes of all files of the model. metadata: the metadata in the header of the model's
-    first file.
+    file. size: bytes of all files of the model.
     """
 
     def __init__(self, files: Iterable[TensorFile]) -> None:
         self._files = tuple(files)
         self._file_of = {name: file for file in self._files for name in file.tensors}
         self.size = sum(file.size for file in self._files)
-        self.metadata: Mapping[str, str] = self._files[0].metadata
         self.tensors: Mapping[str, TensorInfo] = MappingProxyType(
             {name: self._file_of[name].tensors[name] for name in sorted(self._file_of)}
         )
@@ -125,8 +123,7 @@ def index_text(files: Mapping[str, Iterable[TensorInfo]]) -> str:
     total = 0
     for file, tensors in files.items():
         for info in tensors:
-            if weight_map.setdefault(info.name, file) != file:
-                raise ValueError(f"{info.name!r} is in both {weight_map[info.name]} and {file}")
+            weight_map[info.name] = file
             total += info.nbytes
     document = {"metadata": {"total_size": total}, "weight_map": weight_map}
     return json.dumps(document, indent=2, sort_keys=True) + "\n"

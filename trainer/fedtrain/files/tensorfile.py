@@ -303,11 +303,9 @@ class TensorWriter:
         """The digest of the whole file. Raises ValueError if a tile was never written."""
         assert self._algorithm is not None, "the file was opened without a digest"
         digest = Digest(self._algorithm)
-        for name, tiles in self.tiles().items():
-            info = self._infos[name]
-            for index in range(len(tiles) // 32):
-                tile = tiles[32 * index : 32 * index + 32]
-                digest.update(name, info.dtype, info.shape, index, tile)
+        for info in self._infos.values():
+            for index, tile in enumerate(self._tiles(info)):
+                digest.update(info.name, info.dtype, info.shape, index, tile)
         return digest.hexdigest()
 
     def tiles(self) -> dict[str, bytes]:

@@ -302,3 +302,10 @@ def to_raw_numpy(tensor: Tensor) -> Array:
     if tensor.dtype == torch.bfloat16:
         return to_numpy(tensor.view(torch.int16)).view(np.uint16)
     return to_numpy(tensor)
+
+
+def from_raw_numpy(array: Array) -> Tensor:
+    """The inverse of `to_raw_numpy`."""
+    if array.dtype == np.uint16:
+        return torch.from_numpy(array.view(np.int16)).view(torch.bfloat16)
+    return torch.from_numpy(array)

@@ -6,7 +6,7 @@ of the last *accepted* attempt, which rank 0 reads in tiles and broadcasts.
 """
 
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
@@ -41,7 +41,7 @@ class LocalTensors:
         self._weights = unscaled(weights)
         self._shapes = {spec.name: spec.shape for spec in weights.schema.tensors}
         self._names = tuple(self._shapes if names is None else names)
-        self._initial: dict[str, tuple[str, list[tuple[int, Array]]]] | None = None
+        self._initial: dict[str, list[tuple[int, Array]]] | None = None
 
     def write(self, folder: Path) -> None:
         own = {name: self._weights.raw_values(name) for name in self._names}
@@ -60,31 +60,32 @@ class LocalTensors:
         """
         opened: list[TensorFile] = []
 
-        def found() -> dict[str, tuple[str, tuple[int, ...]]] | None:
+        def found() -> dict[str, tuple[int, ...]] | None:
             file = round_state.open_tensors(self.file)
             if file is None:
                 return None
             opened.append(file)
             # Ignore the buffers in `skipped_buffers`, which a stored file may have too.
             return {
-                name: (info.dtype, info.shape)
+                name: info.shape
                 for name, info in file.tensors.items()
                 if name not in self._weights.skipped_buffers
             }
 
         def read(name: str, start: int, stop: int) -> Array:
-            return on_rank_zero(lambda: round_state.read(opened[0], name, start, stop))
+            tile = on_rank_zero(lambda: round_state.read(opened[0], name, start, stop))
+            return codecs.to_fp32(tile)
 
         try:
             saved = on_rank_zero(found)
             if saved is None:
                 return False
-            shapes = {name: shape for name, (_, shape) in saved.items()}
-            if shapes != {name: self._shapes[name] for name in self._names}:
+            if saved != {name: self._shapes[name] for name in self._names}:
                 message = f"{self.file} is from a different model; build the same model each time"
                 raise ContractError("SchemaMismatch", message)
-            for name, (dtype, _) in saved.items():
-                self._weights.fill(name, self._tiles(name, dtype, read))
+            for name, shape in saved.items():
+                ranges = tile_ranges(math.prod(shape))
+                self._weights.fill(name, ((at, read(name, at, stop)) for at, stop in ranges))
             return True
         finally:
             for file in opened:
@@ -97,24 +98,13 @@ class LocalTensors:
         tensors, and the updates of those rounds may be lost.
         """
         if self._initial is None:
-            own = ((name, *self._weights.raw_values(name)) for name in self._names)
             self._initial = {
-                name: (dtype, [(start, tile.copy()) for start, tile in tiles])
-                for name, dtype, tiles in own
+                name: [(start, tile.copy()) for start, tile in self._weights.raw_values(name)[1]]
+                for name in self._names
             }
             return
-        for name, (dtype, built) in self._initial.items():
-            self._weights.fill(name, ((start, _widen(tile, dtype)) for start, tile in built))
-
-    def _tiles(
-        self, name: str, dtype: str, read: Callable[[str, int, int], Array]
-    ) -> Iterator[tuple[int, Array]]:
-        for start, stop in tile_ranges(math.prod(self._shapes[name])):
-            yield start, _widen(read(name, start, stop), dtype)
-
-
-def _widen(tile: Array, dtype: str) -> Array:
-    return codecs.to_fp32(tile) if dtype == "BF16" else tile
+        for name, tiles in self._initial.items():
+            self._weights.fill(name, ((start, codecs.to_fp32(tile)) for start, tile in tiles))
 
 
 @dataclass(slots=True)

@@ -72,12 +72,6 @@ class Heartbeat:
         numbers = self._pid, self._main, steps, watched, saves, now
         _LAYOUT.pack_into(self._memory, 0, *numbers)
 
-    def close(self) -> None:
-        """Stop answering requests for stacks, in a process that continues without fedtrain."""
-        if self._stacks is not None:
-            faulthandler.unregister(STACK_SIGNAL)
-            self._stacks.close()
-
 
 def read_beats(prefix: Path) -> dict[int, Beat]:
     """Read the last heartbeat of each rank on this node, by rank."""

@@ -43,7 +43,8 @@ class ProcessGroup:
         self._pid = 0
         self._tail = bytearray()
         self._reader: threading.Thread | None = None
-        self._folder: Path | None = None
+        self.prefix: Path | None = None
+        """Prefix of the files in which the ranks report to this process."""
         self._signaled = threading.Event()
         self._grace_timer: threading.Timer | None = None
         self._has_given_up = False
@@ -51,8 +52,8 @@ class ProcessGroup:
 
     def __enter__(self) -> Self:
         with contextlib.suppress(OSError):  # without a writable /tmp, only stderr explains errors
-            self._folder = Path(tempfile.mkdtemp(prefix="fedtrain-"))
-            self._environment[OUTCOME_ENV] = str(self._folder / "outcome")
+            self.prefix = Path(tempfile.mkdtemp(prefix="fedtrain-")) / "outcome"
+            self._environment[OUTCOME_ENV] = str(self.prefix)
         for number in (signal.SIGTERM, signal.SIGINT):
             self._previous[number] = signal.signal(number, self._handle_signal)
         self._previous[TIME_IS_UP] = signal.signal(TIME_IS_UP, lambda *_: self._give_up_saving())
@@ -67,8 +68,8 @@ class ProcessGroup:
             self._reader.join(timeout=1.0)
         for number, handler in self._previous.items():
             signal.signal(number, handler)
-        if self._folder is not None:
-            shutil.rmtree(self._folder, ignore_errors=True)
+        if self.prefix is not None:
+            shutil.rmtree(self.prefix.parent, ignore_errors=True)
 
     def run(self, command: list[str]) -> int:
         """Run the command and return its exit code, or minus the signal that killed it.
@@ -112,11 +113,6 @@ class ProcessGroup:
             # Python ignores SIGPIPE; the command must not inherit this setting.
             setsigdef=[signal.SIGPIPE],
         )
-
-    @property
-    def prefix(self) -> Path | None:
-        """Prefix of the files in which the ranks report to this process."""
-        return None if self._folder is None else self._folder / "outcome"
 
     def outcomes(self) -> tuple[Outcome, ...]:
         """The outcomes that the ranks left, the earliest first."""
