@@ -18,7 +18,7 @@ PIECE_BYTES = 1 << 20
 """Bytes of each update that are added at once, like `aggregation.round.PIECE` in fp32.
 
 With pieces of 1 MiB, accumulators stay in the processor's caches, and calls are long enough that
-threads seldom wait for the GIL. With pieces of 256 KiB, two threads sum bf16 at half the speed.
+threads seldom wait for the GIL.
 """
 
 

@@ -111,17 +111,13 @@ def test_a_named_library_is_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.release
 @needs_a_compiler
-@pytest.mark.parametrize("missing", [["avx512f"], ["avx512f", "avx2"]])
+@pytest.mark.parametrize(("wide", "narrow"), [('"avx512f", ', ""), ("defined(__GLIBC__)", "0")])
 def test_processors_with_shorter_vectors_give_the_same_bits(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, missing: list[str]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wide: str, narrow: str
 ) -> None:
     text = kernels.compiler.SOURCE.read_text()
-    for name in missing:
-        assert f'__builtin_cpu_supports("{name}")' in text
-        text = text.replace(f'__builtin_cpu_supports("{name}")', "0")
-    if "avx2" in missing:  # also leave out the clones for wider vectors
-        assert "defined(__GLIBC__)" in text
-        text = text.replace("defined(__GLIBC__)", "0")
+    assert wide in text
+    text = text.replace(wide, narrow)
     (tmp_path / "kernel.c").write_text(text)
     monkeypatch.setattr(kernels.compiler, "SOURCE", tmp_path / "kernel.c")
     build(tmp_path / "libkernel.so")  # compares the bits with numpy's
@@ -130,9 +126,7 @@ def test_processors_with_shorter_vectors_give_the_same_bits(
 
 @pytest.mark.release
 @needs_a_compiler
-@pytest.mark.parametrize(
-    "product", ["value[j] * weight", "(Floats)(words << 16) * weights[k]", "sizes[j]"]
-)
+@pytest.mark.parametrize("product", ["value[j] * weight", "sizes[j]"])
 def test_a_kernel_with_other_bits_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, product: str
 ) -> None:

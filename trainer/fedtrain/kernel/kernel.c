@@ -1,8 +1,8 @@
 /* The kernel adds several values to a weighted sum, and reads each value and the sum once; numpy
- * needs two passes over the sum for each fp32 value and three for bf16, and gives the same bits.
+ * needs two passes over the sum for each value, and gives the same bits.
  * Values are added elementwise, in order, and each product is rounded before it is added: compile
  * with -ffp-contract=off. compiler.py does so, and library.py tests each library that it loads. The
- * code is C23 with vectors of gcc and clang. On x86-64, functions exist for several widths. */
+ * code is C23. On x86-64, functions exist for several widths. */
 
 #include <stddef.h>
 #include <stdint.h>
@@ -25,7 +25,7 @@
 #define AHEAD 512  /* Processors do not foresee reads that alternate between many arrays. */
 #define LINE 64
 
-/* library.py expects this version; it changes with the functions and their arguments. */
+/* library.py expects this version; raise it for a new function or other arguments. */
 int fedtrain_kernel_version() { return 3; }
 
 static inline float of_bf16(uint16_t bits) {
@@ -62,66 +62,6 @@ void fedtrain_add_fp32(float *restrict partial, const float *const *values, cons
         for (size_t k = 1; k < number; k++) sum += values[k][i] * weights[k];
         partial[i] = sum;
     }
-}
-
-/* A word holds two bf16 values. The sums of the words' lower and upper values stay apart until all
- * values are added: to separate them each time would take as long as the additions. BYTES: size of
- * the vectors. On big-endian processors the halves are exchanged, so library.py uses numpy there. */
-#define ADD_BF16(NAME, TARGET, BYTES)                                                              \
-    TARGET static void NAME(float *restrict partial, const uint16_t *const *values,                \
-                            const float *weights, size_t number, size_t count, int first) {        \
-        typedef uint32_t Words __attribute__((vector_size(BYTES)));                                \
-        typedef float Floats __attribute__((vector_size(BYTES)));                                  \
-        const size_t block = BYTES / sizeof(uint16_t);                                             \
-        size_t i = 0;                                                                              \
-        for (; i + block <= count; i += block) {                                                   \
-            Words words;                                                                           \
-            memcpy(&words, values[0] + i, sizeof words);                                           \
-            Floats lower = (Floats)(words << 16) * weights[0];                                     \
-            Floats upper = (Floats)(words & 0xffff0000u) * weights[0];                             \
-            if (!first)                                                                            \
-                for (size_t j = 0; j < block / 2; j++) {                                           \
-                    lower[j] += partial[i + 2 * j];                                                \
-                    upper[j] += partial[i + 2 * j + 1];                                            \
-                }                                                                                  \
-            for (size_t k = 1; k < number; k++) {                                                  \
-                memcpy(&words, values[k] + i, sizeof words);                                       \
-                PREFETCH((const char *)(values[k] + i) + AHEAD);                                   \
-                lower += (Floats)(words << 16) * weights[k];                                       \
-                upper += (Floats)(words & 0xffff0000u) * weights[k];                               \
-            }                                                                                      \
-            for (size_t j = 0; j < block / 2; j++) {                                               \
-                partial[i + 2 * j] = lower[j];                                                     \
-                partial[i + 2 * j + 1] = upper[j];                                                 \
-            }                                                                                      \
-        }                                                                                          \
-        for (; i < count; i++) {                                                                   \
-            float sum = of_bf16(values[0][i]) * weights[0];                                        \
-            if (!first) sum = partial[i] + sum;                                                    \
-            for (size_t k = 1; k < number; k++) sum += of_bf16(values[k][i]) * weights[k];         \
-            partial[i] = sum;                                                                      \
-        }                                                                                          \
-    }
-
-ADD_BF16(add_bf16, , 16)
-#if defined(__x86_64__) && defined(__GNUC__)
-ADD_BF16(add_bf16_avx2, __attribute__((target("avx2"))), 32)
-ADD_BF16(add_bf16_avx512, __attribute__((target("avx512f"))), 64)
-#endif
-
-void fedtrain_add_bf16(float *restrict partial, const uint16_t *const *values, const float *weights,
-                       size_t number, size_t count, int first) {
-#if defined(__x86_64__) && defined(__GNUC__)
-    if (__builtin_cpu_supports("avx512f")) {
-        add_bf16_avx512(partial, values, weights, number, count, first);
-        return;
-    }
-    if (__builtin_cpu_supports("avx2")) {
-        add_bf16_avx2(partial, values, weights, number, count, first);
-        return;
-    }
-#endif
-    add_bf16(partial, values, weights, number, count, first);
 }
 
 /* Int4 and Int2. quantize.py defines and explains their bits. Each function for one block works on

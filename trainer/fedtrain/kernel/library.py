@@ -66,56 +66,47 @@ class Kernel:
         try:
             if (version := loaded.fedtrain_kernel_version()) != VERSION:
                 raise ValueError(f"its version is {version}, not {VERSION}")
-            self._fp32, self._bf16 = loaded.fedtrain_add_fp32, loaded.fedtrain_add_bf16
+            self._add = loaded.fedtrain_add_fp32
             self.quantizers = {one.name: CompiledQuantizer(loaded, one) for one in quantize.ALL}
         except AttributeError as error:
             raise ValueError(f"a function is missing: {error}") from None
         pointer, size = ctypes.c_void_p, ctypes.c_size_t
-        for function in (self._fp32, self._bf16):
-            function.argtypes = [pointer, pointer, pointer, size, size, ctypes.c_int]
-            function.restype = None
+        self._add.argtypes = [pointer, pointer, pointer, size, size, ctypes.c_int]
+        self._add.restype = None
         self._test_sums()
         self._test_quantizers()
 
     def add(
         self, partial: Array, values: Sequence[Array], weights: Sequence[float], first: bool
     ) -> None:
-        """Compute `partial += weight * value` for each value; `first` discards the old sum.
-
-        `partial` is fp32. The values are either all fp32 or all bf16, held as uint16.
-        """
-        dtype = values[0].dtype
+        """Compute `partial += weight * value` in fp32; `first` discards the old sum."""
         assert partial.dtype == np.float32
-        assert dtype in (np.float32, np.uint16)
         assert partial.flags.c_contiguous
         assert len(values) == len(weights), "C does not check bounds"
         for value in values:
-            assert value.dtype == dtype
+            assert value.dtype == np.float32
             assert value.shape == partial.shape == (partial.size,), "C does not check bounds"
         if not all(value.flags.c_contiguous and value.flags.aligned for value in values):
             values = [np.require(value, requirements=("C", "A")) for value in values]
         number = len(values)
         addresses = (ctypes.c_void_p * number)(*[value.ctypes.data for value in values])
         factors = (ctypes.c_float * number)(*weights)
-        function = self._bf16 if dtype == np.uint16 else self._fp32
-        function(partial.ctypes.data, addresses, factors, number, partial.size, first)
+        self._add(partial.ctypes.data, addresses, factors, number, partial.size, first)
 
     def _test_sums(self) -> None:
         """Compare with numpy, since fused multiply-add or flushed subnormals would change bits."""
-        bits = np.random.default_rng(7).integers(0, 0x7F00, 203).astype(np.uint16)
+        bits = np.random.default_rng(7).integers(0, 0x7F00, 203, np.uint32)
         bits[:3] = 0x8000, 1, 0x8001
-        narrow = (bits.astype(np.uint32) << 16).view(np.float32)
-        wide = narrow * np.float32(1 / 3)
+        value = (bits << 16).view(np.float32) * np.float32(1 / 3)
         weight = np.float32(0.7)
-        expected, found = np.empty((2, bits.size), np.float32)
-        for value, same in ((wide, wide), (bits, narrow)):
-            np.multiply(same, weight, out=expected)
-            for other in (same[::-1], same, same[::-1]):
-                np.add(expected, other * weight, out=expected)
-            for first in (True, False):
-                self.add(found, (value, value[::-1]), [float(weight)] * 2, first=first)
-            if found.tobytes() != expected.tobytes():
-                raise ValueError("the library's sums differ from numpy's bits")
+        expected = value * weight
+        for other in (value[::-1], value, value[::-1]):
+            expected += other * weight
+        found = np.empty_like(value)
+        for first in (True, False):
+            self.add(found, (value, value[::-1]), [float(weight)] * 2, first=first)
+        if found.tobytes() != expected.tobytes():
+            raise ValueError("the library's sums differ from numpy's bits")
 
     def _test_quantizers(self) -> None:
         """Compare with numpy on blocks of zeros and of tiny to huge values, and a shorter one."""
