@@ -8,7 +8,7 @@ from pathlib import Path
 
 from fedoperator.api.consent import PLURAL, ConsentSpec
 from fedoperator.api.secagg_rules import PartyIdentity
-from fedoperator.client.kube import ApiError, Document, KubeClient
+from fedoperator.client.kube import ApiError, Document, ForbiddenError, KubeClient
 from fedoperator.client.volumes import pod_exec
 from fedoperator.common.errors import UsageError
 from fedoperator.owner import allowlist_sync, claim_reader
@@ -60,9 +60,7 @@ class ClusterSite(Site):
         """Empty for a user who may only read single consents, so that they can still answer."""
         try:
             found = self.take_snapshot()
-        except ApiError as error:
-            if error.status != HTTPStatus.FORBIDDEN:
-                raise
+        except ForbiddenError:
             return []
         return [consent for consent in found.consents if consent.name not in found.errors]
 
@@ -162,9 +160,7 @@ class ClusterSite(Site):
         """A Secret, which is empty if it is missing, or None if the owner may not read it."""
         try:
             return self.server.read(self.server.core_path("secrets", name)) or {}
-        except ApiError as error:
-            if error.status != HTTPStatus.FORBIDDEN:
-                raise
+        except ForbiddenError:
             return None
 
     def save(self, name: str, spec: ConsentSpec) -> None:
