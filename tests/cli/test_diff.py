@@ -135,3 +135,9 @@ def test_totals_are_of_the_same_participants_and_the_same_kind(second, counted, 
     first = Result(round=1, model=model, metrics={"f1": 0.7}, from_counts=["f1"])
     totals = score_table.compute_totals("f1", columns, [first, first.replace(from_counts=counted)])
     assert totals == score_table.Totals(values, basis)
+
+
+def test_a_manifest_that_cannot_be_reached_is_reported_with_the_cause(capsys) -> None:
+    name = "a" * 300 + ".yaml"  # Unlike a closed folder, this also stops root.
+    assert main(["diff", name, name]) != 0
+    assert "too long" in capsys.readouterr().err

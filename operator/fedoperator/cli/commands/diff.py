@@ -2,11 +2,11 @@
 
 import argparse
 import itertools
+import os
 import string
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import cached_property
-from pathlib import Path
 from typing import Any
 
 from fedoperator.api.round import FederatedRound
@@ -23,7 +23,6 @@ from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import findings, score_table
 from fedoperator.verdicts.caveats import list_caveats
 from fedoperator.verdicts.result import Result, find_result
-from fedtrain.common import file_status
 
 DESCRIPTION = """\
 Compare trainings: their results, each participant's scores with a column for each training, and the
@@ -237,14 +236,7 @@ def _load_side(given: str, options: argparse.Namespace) -> Side:
 
 
 def _is_file(given: str) -> bool:
-    try:
-        return (
-            given == "-"
-            or file_status.is_file(Path(given))
-            or given.endswith((".yaml", ".yml", ".json"))
-        )
-    except OSError, ValueError:
-        return False
+    return given == "-" or given.endswith((".yaml", ".yml", ".json")) or os.path.isfile(given)
 
 
 def compare_rounds(a: Side, b: Side) -> Iterator[dict[str, Any]]:
