@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from fedtrain.aggregation.reduce.stream import ReducePass
-from fedtrain.aggregation.storage import writer
+from fedtrain.aggregation.storage import early_flush
 from fedtrain.contract import MODEL_FILE, SERVER_FILE
 from fedtrain.files import page_cache
 from tests.support.aggregation.patches import PatchedTraining, hash_files, read_model
@@ -33,8 +33,8 @@ def force_early_flush(monkeypatch: pytest.MonkeyPatch, error: OSError | None = N
         assert flushed.wait(20)
         process(*arguments)
 
-    monkeypatch.setattr(writer, "MIN_BYTES", 0)
-    monkeypatch.setattr(writer, "INTERVAL", 0.001)
+    monkeypatch.setattr(early_flush, "MIN_BYTES", 0)
+    monkeypatch.setattr(early_flush, "INTERVAL", 0.001)
     monkeypatch.setattr(os, "fsync", flush)
     monkeypatch.setattr(ReducePass, "process", process_after_flush)
 

@@ -29,6 +29,7 @@ from fedtrain.files import (
     model_config,
     model_history,
     older_readers,
+    prediction_layers,
     sbert_layout,
 )
 from fedtrain.files.codecs import BFloat16
@@ -105,7 +106,7 @@ def export(
         path = out / name
         if path.name == "config.json":
             text = _set_dtype(text, "bfloat16" if narrow else "float32")
-            text = model_config.drop_absent(text, names)
+            text = prediction_layers.drop_absent(text, names)
         path.parent.mkdir(exist_ok=True)
         path.write_text(text, encoding="utf-8")
     if base is not None and not is_adapter:

@@ -7,7 +7,7 @@ Transformers and PEFT look for them. The manifest holds the sha256 of each text 
 import hashlib
 import json
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -45,8 +45,6 @@ WELL_KNOWN = (
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 _RESERVED = frozenset({MANIFEST_FILE, RECEIPT_FILE, SCHEMA_FILE})
-
-_COUNTS = ("mtp_num_hidden_layers", "num_mtp_layers", "num_nextn_predict_layers")
 
 
 def check(files: Mapping[str, str]) -> None:
@@ -120,31 +118,3 @@ def parse_object(text: str) -> dict[str, Any]:
     except ValueError:
         return {}
     return document if isinstance(document, dict) else {}
-
-
-def drop_absent(text: str, tensors: Collection[str]) -> str:
-    """The text of a config.json, with a count of 0 MTP layers unless `tensors` names one.
-
-    Checkpoints such as Qwen3.5's and DeepSeek-V3's have layers for multi-token prediction (MTP),
-    for speculative decoding. Transformers drops their tensors on loading but keeps their count, and
-    llama.cpp then misses them.
-    """
-    config = parse_object(text)
-    changed = _reset_counts(config, tensors)
-    return text if changed == config else json.dumps(changed, indent=2, sort_keys=True) + "\n"
-
-
-def _reset_counts(config: dict[str, Any], tensors: Collection[str]) -> dict[str, Any]:
-    changed = dict(config)
-    for key, value in config.items():
-        if isinstance(value, dict):
-            changed[key] = _reset_counts(value, tensors)
-        elif key in _COUNTS and value and not _has_layers(config, tensors):
-            changed[key] = 0
-    return changed
-
-
-def _has_layers(config: dict[str, Any], tensors: Collection[str]) -> bool:
-    """They have a name of their own, or the numbers that follow the last ordinary layer."""
-    following = re.escape(f"layers.{config.get('num_hidden_layers')}.")
-    return any(re.search(rf"(^|\.)mtp|(^|model\.){following}", name) for name in tensors)

@@ -43,12 +43,12 @@ from fedtrain.files import (
     hub_download,
     model_history,
     older_readers,
+    prediction_layers,
 )
 from fedtrain.files.adapter_config import BASE_CONFIG_FILE, MERGEABLE_QUANTIZATIONS
 from fedtrain.files.layout import TensorFileError
 from fedtrain.files.lora_pairs import CONFIG_FILE
 from fedtrain.files.manifest import Manifest
-from fedtrain.files.model_config import drop_absent
 from fedtrain.files.modelfiles import open_model
 from fedtrain.files.tensorfile import read_text
 from fedtrain.hf import base_tokenizer
@@ -155,7 +155,7 @@ def _rewrite_config(out: Path) -> None:
     config = out / "config.json"
     texts = older_readers.rewrite_texts({config.name: config.read_text(encoding="utf-8")})
     with open_model(out) as files:
-        text = drop_absent(texts[config.name], files.tensors)
+        text = prediction_layers.drop_absent(texts[config.name], files.tensors)
     config.write_text(text, encoding="utf-8")
 
 

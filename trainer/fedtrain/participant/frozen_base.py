@@ -12,13 +12,9 @@ from fedtrain.checkpoint.base_tensors import BaseTensors
 from fedtrain.distributed.error_sync import SyncedRanks
 from fedtrain.errors import ContractError, DataError
 from fedtrain.files.base_fingerprint import Fingerprint
+from fedtrain.models.added_tokens import check_added_tokens
 from fedtrain.models.frozen_changes import Baseline, has_changed, take_baselines
-from fedtrain.models.frozen_parameters import (
-    BaseParameter,
-    check_added_tokens,
-    find_base_parameters,
-    take_fingerprint,
-)
+from fedtrain.models.frozen_parameters import BaseParameter, find_base_parameters, take_fingerprint
 from fedtrain.models.sharding import is_sharded
 from fedtrain.models.tensor_names import TensorSlot, named_slots
 from fedtrain.models.torch_module import reshard

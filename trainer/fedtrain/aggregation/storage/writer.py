@@ -1,14 +1,12 @@
 """Writes the next global model and the strategy's state; each shard writes its own tensors."""
 
 import os
-import threading
 import uuid
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Self
 
+from fedtrain.aggregation.storage.early_flush import EarlyFlush
 from fedtrain.aggregation.storage.strategy_state import describe_state
 from fedtrain.contract import MODEL_FILE, PATCH_FILE, SERVER_FILE
 from fedtrain.files.codecs import Codec
@@ -20,12 +18,6 @@ from fedtrain.files.tensorfile import TensorWriter
 
 METADATA = {"format": "pt"}
 """Metadata that other readers of safetensors files expect."""
-
-INTERVAL = 0.1
-"""Seconds between two flushes."""
-
-MIN_BYTES = 64 * 1024 * 1024
-"""Size of the smallest file that is flushed early; for smaller ones, one fsync is quick enough."""
 
 
 class ModelWriter:
@@ -86,38 +78,3 @@ class ModelWriter:
             shard_name(index, count, file) if file == PATCH_FILE else Path(file).stem: writer.size
             for file, (writer, _) in self._files.items()
         }
-
-
-class EarlyFlush:
-    """A thread that keeps flushing the large ones of `files`; call `finish` before closing them.
-
-    Their final fsync then has little left to do. Starting the writeback is not enough: a virtual
-    disk may keep all it gets in its host's memory until the first fsync, which then has to wait for
-    all of it.
-    """
-
-    def __init__(self, files: Sequence[TensorWriter]) -> None:
-        self._files = [file for file in files if file.size >= MIN_BYTES]
-        self._stopped = threading.Event()
-        self._pool = ThreadPoolExecutor(1, "flush")
-
-    def __enter__(self) -> Self:
-        self._flushing = self._pool.submit(self._flush_until_stopped)
-        return self
-
-    def finish(self) -> None:
-        """End the thread. Raises the OSError of a failed flush, which Linux reports only once."""
-        self._stop()
-        self._flushing.result()
-
-    def __exit__(self, *_: object) -> None:
-        self._stop()
-
-    def _stop(self) -> None:
-        self._stopped.set()
-        self._pool.shutdown()
-
-    def _flush_until_stopped(self) -> None:
-        while self._files and not self._stopped.wait(INTERVAL):
-            for file in self._files:
-                file.flush()
