@@ -101,10 +101,11 @@ class ClassLabels:
         if conflicts:
             used, other = ("names", "numbers") if uses_names else ("numbers", "names")
             problem = (
-                f"is read by its {used} with this manifest, but its {other} would give other "
-                "labels; if that is wrong, correct labelMap, or save the labels as text"
+                f"the ClassLabel in column {self._columns.name(role)} is read by its {used} with "
+                f"this manifest, but its {other} would give other labels; if that is wrong, "
+                "correct labelMap, or save the labels as text"
             )
-            notes.append(self._warn(role, problem))
+            notes.append(warn(str(self._location), problem))
         if not uses_names:
             numbers = [*named, *mapped, *map(normalize_label, reader.label_names)]
             return {number: number for number in numbers}
@@ -125,10 +126,6 @@ class ClassLabels:
             f"{column}; to learn its names, use the column in a template, as in "
             f'recipe.data.templates: {{completion: "{{{column}}}"}}',
         )
-
-    def _warn(self, role: str, problem: str) -> str:
-        column = self._columns.name(role)
-        return warn(str(self._location), f"the ClassLabel in column {column} {problem}")
 
 
 def _number_names(names: Sequence[str]) -> dict[str, str]:

@@ -113,9 +113,7 @@ class ReplyDecoder:
 
     def decode(self, ids: Sequence[int]) -> str:
         text = self._tokenizer.decode([n for n in ids if n not in self._skipped])
-        return self._frame.find_reply(self.skip_reasoning(text), is_generated=True).strip()
-
-    def skip_reasoning(self, text: str) -> str:
-        """gpt-oss reasons in a channel before that of the reply."""
         lead = self._frame.lead
-        return text[text.index(lead) :] if lead.strip() and lead in text else text
+        if lead.strip() and lead in text:  # gpt-oss reasons in a channel before that of the reply.
+            text = text[text.index(lead) :]
+        return self._frame.find_reply(text, is_generated=True).strip()

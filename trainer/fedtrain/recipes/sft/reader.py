@@ -5,7 +5,6 @@ from dataclasses import replace
 from pathlib import Path
 
 from fedtrain.errors import DataError
-from fedtrain.recipes.data import DataOptions
 from fedtrain.recipes.data.class_labels import ClassLabels
 from fedtrain.recipes.data.column_report import LABEL_NAMES, advise_context
 from fedtrain.recipes.data.columns import Columns, Shape, normalize_name
@@ -44,7 +43,27 @@ class ExampleReader(Reader[SFTSettings, Example]):
         return flatten_record(self.options, record)
 
     def advise(self, used: Sequence[str], unused: Sequence[str]) -> Iterator[str]:
-        return _advise_columns(self.options, used, unused)
+        if "system" in used:
+            yield (
+                "column system is the system prompt of its record; it is ignored if you name the "
+                "others in recipe.data.columns"
+            )
+        # A column such as `topic` may only describe the text.
+        labels = [name for name in unused if name in LABEL_NAMES]
+        if labels and "text" in used and "text" not in self.options.named_roles:
+            yield mark_warning(_describe_unseen(labels[0]))
+        if "label" in unused and "text" not in used:
+            yield mark_warning(
+                "every answer is learned, whatever column label says; if it rates the "
+                "answers, remove the bad ones"
+            )
+        if not {"messages", "conversations"} & set(used):
+            yield from advise_context(unused)
+        if "history" in unused and "text" not in used:
+            yield mark_warning(
+                "the model does not see column history, which is read only beside "
+                "instruction and output, and only if you name no columns"
+            )
 
     def read(self, values: Values, columns: Columns, unread: Sequence[str] = ()) -> Example:
         example = self.build_example(values, columns)
@@ -96,12 +115,9 @@ class ExampleReader(Reader[SFTSettings, Example]):
         turns = self.read_conversation(values, columns)
         if any(turn.learned for turn in turns):
             return turns
-        raise self.explain_no_answer(turns)
-
-    def explain_no_answer(self, turns: Sequence[Turn]) -> UnusableRecord:
         if any(turn.role == "assistant" for turn in turns):
-            return LeftOut("all answers of the record are marked as not to be learned")
-        return UnusableRecord("the conversation has no assistant message")
+            raise LeftOut("all answers of the record are marked as not to be learned")
+        raise UnusableRecord("the conversation has no assistant message")
 
     def read_conversation(self, values: Values, columns: Columns) -> tuple[Turn, ...]:
         """The turns of a record that is not a plain text, and that may lack the answer's column."""
@@ -203,30 +219,3 @@ def _describe_unseen(column: str) -> str:
         "recipe TextClassification, or set recipe.data.columns to "
         f"{{prompt: text, completion: {column}}}"
     )
-
-
-def _advise_columns(
-    options: DataOptions, used: Sequence[str], unused: Sequence[str]
-) -> Iterator[str]:
-    """See `Reader.advise`."""
-    if "system" in used:
-        yield (
-            "column system is the system prompt of its record; it is ignored if you name the "
-            "others in recipe.data.columns"
-        )
-    # A column such as `topic` may only describe the text.
-    labels = [name for name in unused if name in LABEL_NAMES]
-    if labels and "text" in used and "text" not in options.named_roles:
-        yield mark_warning(_describe_unseen(labels[0]))
-    if "label" in unused and "text" not in used:
-        yield mark_warning(
-            "every answer is learned, whatever column label says; if it rates the "
-            "answers, remove the bad ones"
-        )
-    if not {"messages", "conversations"} & set(used):
-        yield from advise_context(unused)
-    if "history" in unused and "text" not in used:
-        yield mark_warning(
-            "the model does not see column history, which is read only beside "
-            "instruction and output, and only if you name no columns"
-        )

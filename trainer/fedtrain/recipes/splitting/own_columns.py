@@ -36,7 +36,8 @@ def _choose_names(
 ) -> Mapping[str, str]:
     """The name for each file. If one has none of them, its reader will say what it has."""
     flag = "--person" if role == "patient" else f"--{role}"
-    in_order = dict(zip(request.files, names, strict=True)) if _is_each(request, names) else {}
+    has_one_each = len(names) == len(request.files)
+    in_order = dict(zip(request.files, names, strict=True)) if has_one_each else {}
     distinct = list(dict.fromkeys(names))
     chosen: dict[str, str] = {}
     are_found = True
@@ -73,10 +74,6 @@ def _find_earlier_names(
         if present := [name for name in names if _has_column(path, options, name)]:
             return present
     return []
-
-
-def _is_each(request: SplitRequest, names: Sequence[str]) -> bool:
-    return len(names) == len(request.files)
 
 
 def _has_column(path: Path, options: LayoutOptions, name: str) -> bool:

@@ -87,11 +87,8 @@ def _find_neighbor(test: str, files: Sequence[str]) -> str | None:
 
 def _find_title(path: Path) -> str:
     """`north` for north.csv, north_test.csv and north/train.csv."""
-    return _strip_split(strip_compression(path).stem) or Path(os.path.abspath(path)).parent.name
-
-
-def _strip_split(stem: str) -> str:
-    return "-".join(re.findall(r"[^\W_]+", _SPLIT_NAME.sub("", stem)))
+    words = re.findall(r"[^\W_]+", _SPLIT_NAME.sub("", strip_compression(path).stem))
+    return "-".join(words) or Path(os.path.abspath(path)).parent.name
 
 
 def name_files(files: Sequence[str]) -> list[str]:
