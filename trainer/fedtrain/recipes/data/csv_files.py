@@ -32,13 +32,17 @@ STRAY_QUOTE = 'a quoted cell does not end at a separator; close it, and write a 
 MAY_JOIN_ROWS = "a quotation runs over lines that may be one record or several; use CSV or JSON"
 
 
+def read_start(path: Path, encoding: str) -> str:
+    with open_text(path, encoding) as file:
+        # The header may be wider than a block.
+        return file.read(BLOCK) + file.readline(MAX_RECORD_CHARACTERS)
+
+
 def find_dialect(
     path: Path, encoding: str, columns: Columns, *, private: bool
 ) -> tuple[str, tables.Header] | None:
     """Return the separator and the header, or None if no row at the top names the columns."""
-    with open_text(path, encoding) as file:
-        start = file.read(BLOCK)
-        start += file.readline(MAX_RECORD_CHARACTERS)  # the header may be wider than a block
+    start = read_start(path, encoding)
     csv.field_size_limit(2**31 - 1)  # `Rows` and the lines above have limits of their own
     found = []
     for separator in SEPARATORS:

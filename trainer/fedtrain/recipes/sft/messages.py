@@ -132,10 +132,8 @@ def list_parts(content: object) -> list[dict[str, object]]:
 def _check_format(message: Members) -> None:
     if message.get("parts") and not message.get("content"):
         raise refuse_format(GEMINI)
-    parts = message.get("content")
-    for part in parts if isinstance(parts, list) else ():
-        is_untyped = isinstance(part, dict) and not part.get("type")
-        if is_untyped and part.keys() & {"text", "tooluse", "toolresult"}:
+    for part in list_parts(message.get("content")):
+        if not part.get("type") and part.keys() & {"text", "tooluse", "toolresult"}:
             raise refuse_format(BEDROCK)
 
 

@@ -10,14 +10,8 @@ from typing import cast
 from fedtrain.recipes.data import csv_files, tables
 from fedtrain.recipes.data.column_report import WELL_KNOWN_NAMES
 from fedtrain.recipes.data.columns import Columns, normalize_name
-from fedtrain.recipes.data.decoding import BLOCK, open_text, read_line
-from fedtrain.recipes.data.record_types import (
-    MAX_RECORD_CHARACTERS,
-    Location,
-    Record,
-    UnusableRecord,
-    unreadable_error,
-)
+from fedtrain.recipes.data.decoding import open_text, read_line
+from fedtrain.recipes.data.record_types import Location, Record, UnusableRecord, unreadable_error
 
 USUAL_SEPARATORS = ("\t", "|", ";", ",")
 """Those that are rarer in text come first."""
@@ -25,7 +19,7 @@ USUAL_SEPARATORS = ("\t", "|", ";", ",")
 
 def sample_rows(path: Path, codec: str, separator: str) -> list[list[str]]:
     """The first rows that have the usual width, or none unless nearly all have it."""
-    start = _read_start(path, codec)
+    start = csv_files.read_start(path, codec)
     for has_quoting in (True, False):
         rows = _split_rows(start, separator, has_quoting=has_quoting)
         for width, count in Counter(map(len, rows)).most_common(1):
@@ -39,11 +33,6 @@ def has_known_name(rows: Sequence[Sequence[str]], names: Iterable[str]) -> bool:
     known = {*WELL_KNOWN_NAMES, *map(normalize_name, names)}
     columns = zip(*rows, strict=True)
     return any(normalize_name(first) in known and first not in rest for first, *rest in columns)
-
-
-def _read_start(path: Path, codec: str) -> str:
-    with open_text(path, codec) as file:
-        return file.read(BLOCK) + file.readline(MAX_RECORD_CHARACTERS)
 
 
 def _split_rows(text: str, separator: str, *, has_quoting: bool) -> list[list[str]]:
@@ -93,7 +82,7 @@ def _check_start(
     path: Path, codec: str, names: Sequence[str], separator: str, notes: list[str]
 ) -> None:
     """Refuse a separator that does not occur, and note if the file has a header after all."""
-    if separator not in _read_start(path, codec):
+    if separator not in csv_files.read_start(path, codec):
         cause = f"the first lines do not contain --separator {separator!r}; correct or remove it"
         raise unreadable_error(Location(path.name), cause)
     rows = sample_rows(path, codec, separator)

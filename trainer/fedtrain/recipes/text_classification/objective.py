@@ -8,17 +8,13 @@ from torch.nn import functional
 
 from fedtrain.recipes.data import IGNORED
 from fedtrain.recipes.text_classification.settings import ClassifierSettings
-from fedtrain.recipes.training import heads
 from fedtrain.recipes.training.batches import Batch
+from fedtrain.recipes.training.heads import HeadObjective
 from fedtrain.recipes.training.loaded_model import LoadedModel
-from fedtrain.recipes.training.objective import Objective
 
 
-class LabelObjective(Objective):
+class LabelObjective(HeadObjective):
     recipe: LoadedModel[ClassifierSettings]
-
-    def inspect_model(self) -> None:
-        heads.check_padding(self.recipe.model, self.recipe.tokenizer)
 
     def count_targets(self, batch: Batch) -> torch.Tensor:
         return (batch["labels"][:, :1] != IGNORED).sum(dim=1)  # A rank's batch may be empty.
@@ -26,10 +22,6 @@ class LabelObjective(Objective):
     def compute_losses(self, model: Any, batch: Batch) -> torch.Tensor:
         logits, is_multi = self.compute_logits(model, batch), self.recipe.settings.multi_label
         return compute_cross_entropy(logits, batch["labels"], multi_label=is_multi)
-
-    def compute_logits(self, model: Any, batch: Batch) -> torch.Tensor:
-        logits: torch.Tensor = model(**heads.select_inputs(batch, self.recipe.tokenizer)).logits
-        return logits.float()
 
 
 def compute_cross_entropy(

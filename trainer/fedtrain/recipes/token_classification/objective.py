@@ -6,24 +6,16 @@ import torch
 from torch.nn import functional
 
 from fedtrain.recipes.data import IGNORED
-from fedtrain.recipes.training import heads
 from fedtrain.recipes.training.batches import Batch
-from fedtrain.recipes.training.objective import Objective
+from fedtrain.recipes.training.heads import HeadObjective
 
 
-class TagObjective(Objective):
-    def inspect_model(self) -> None:
-        heads.check_padding(self.recipe.model, self.recipe.tokenizer)
-
+class TagObjective(HeadObjective):
     def count_targets(self, batch: Batch) -> torch.Tensor:
         return (batch["labels"] != IGNORED).sum(dim=1)
 
     def compute_losses(self, model: Any, batch: Batch) -> torch.Tensor:
         return compute_cross_entropy(self.compute_logits(model, batch), batch).sum(dim=1)
-
-    def compute_logits(self, model: Any, batch: Batch) -> torch.Tensor:
-        logits: torch.Tensor = model(**heads.select_inputs(batch, self.recipe.tokenizer)).logits
-        return logits.float()
 
 
 def compute_cross_entropy(logits: torch.Tensor, batch: Batch) -> torch.Tensor:

@@ -22,6 +22,7 @@ from fedtrain.recipes.training.loading import (
     unsupported_error,
 )
 from fedtrain.recipes.training.lora import add_lora
+from fedtrain.recipes.training.objective import Objective
 
 KIND = "a text encoder or a language model"
 _ARCHITECTURES = {"SEQ_CLS": "ForSequenceClassification", "TOKEN_CLS": "ForTokenClassification"}
@@ -132,6 +133,17 @@ def prepare_tokenizer(model: Any, tokenizer: Any, settings: Settings) -> None:
         limit = min(limit, positions.num_embeddings - positions.padding_idx - 1)  # type: ignore[union-attr]
     tokenizer.model_max_length, tokenizer.padding_side = limit, "right"
     tokenizer.truncation_side = "right"
+
+
+class HeadObjective(Objective):
+    """The part of a loss that all models of `load_with_head` share."""
+
+    def inspect_model(self) -> None:
+        check_padding(self.recipe.model, self.recipe.tokenizer)
+
+    def compute_logits(self, model: Any, batch: Batch) -> torch.Tensor:
+        logits: torch.Tensor = model(**select_inputs(batch, self.recipe.tokenizer)).logits
+        return logits.float()
 
 
 def select_inputs(batch: Batch, tokenizer: Any) -> Batch:
