@@ -65,7 +65,6 @@ def parse_arguments(recipe: str, argv: Sequence[str] | None) -> dict[str, Any]:
 
 
 def _declare(option: RecipeOption) -> dict[str, Any]:
-    """How argparse reads an option."""
     match option.kind:
         case "flag":
             return {"action": "store_true"}

@@ -45,7 +45,6 @@ def locate(
 
 
 def _list_names(reader: ContentReader, file: Path) -> list[str]:
-    """The names of the file's first distinct images."""
     names: dict[str, None] = {}
     for record in reader.list_records(file, []):
         names |= dict.fromkeys(reader.own.list_image_names(record, reader.columns))

@@ -45,7 +45,6 @@ def has_labels(values: Sequence[object]) -> bool:
 
 
 def _find_longest(table: Table, names: Iterable[str]) -> str | None:
-    """The one of these columns that has the most text."""
     sizes = {name: sum(len(one) for one in table[name] if isinstance(one, str)) for name in names}
     return max(sizes, key=sizes.__getitem__, default=None)
 
