@@ -4,8 +4,8 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from fedoperator.api.base import KEYED_BY_NAME, ConditionalRule, Model, Rule
-from fedoperator.api.trainer import PullSecret, Resources
+from fedoperator.api.base import ConditionalRule, Model, Rule
+from fedoperator.api.trainer import PullSecrets, Resources
 from fedtrain.contract import CODECS, INT8_BLOCK_BOUNDS, TOPK_BLOCK_BOUNDS, CodecSettings
 
 INT8_BLOCKS = [
@@ -38,9 +38,7 @@ class Aggregation(Model):
     fedtrain's own image. It sees all models and updates of this training. A change takes effect at
     the next aggregation."""
 
-    image_pull_secrets: (
-        Annotated[list[PullSecret], Field(max_length=8, json_schema_extra=KEYED_BY_NAME)] | None
-    ) = None
+    image_pull_secrets: PullSecrets | None = None
     """Secrets with credentials for the registry of the image."""
 
 

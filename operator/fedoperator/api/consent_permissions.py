@@ -11,6 +11,7 @@ from fedoperator.api.field_types import Quantity, Timestamp
 from fedoperator.api.privacy import Budget
 from fedoperator.api.secagg_rules import Fingerprint
 from fedoperator.api.site import IMAGE_PATTERN
+from fedoperator.api.trainer import Argument
 
 SCRIPTS_LIMIT = 500
 """Largest number of files whose digests a FederatedConsent holds."""
@@ -97,10 +98,10 @@ class Permissions(Model):
     ] = "none"
     """Container image with its digest, or the word none for a site without containers."""
 
-    command: Annotated[list[Annotated[str, Field(max_length=4096)]], Field(max_length=256)] = []
+    command: Annotated[list[Argument], Field(max_length=256)] = []
     """Command that runs on each node."""
 
-    args: Annotated[list[Annotated[str, Field(max_length=4096)]], Field(max_length=256)] = []
+    args: Annotated[list[Argument], Field(max_length=256)] = []
     """Arguments that are appended to the command."""
 
     env: Annotated[dict[str, Text], Field(max_length=128)] = {}

@@ -6,7 +6,7 @@ from typing import Annotated
 from pydantic import Field
 
 from fedoperator.api.adapters import BaseCopy
-from fedoperator.api.base import KEYED_BY_NAME, Model, Name, Rule
+from fedoperator.api.base import Model, Name, Rule
 from fedoperator.api.consent_permissions import Text
 from fedoperator.api.fast_network import FastNetwork
 from fedoperator.api.field_types import ObjectName, Quantity, cel_is_not_reserved, is_reserved_env
@@ -16,7 +16,7 @@ from fedoperator.api.recipe_columns import ColumnRoles, Encoding
 from fedoperator.api.recipe_columns import Text as ColumnName
 from fedoperator.api.recipe_labels import LabelMap
 from fedoperator.api.secagg_rules import PartyIdentity
-from fedoperator.api.trainer import Labels, PullSecret, Resources, Toleration
+from fedoperator.api.trainer import Labels, PullSecrets, Resources, Toleration
 from fedtrain.contract import MAX_PLACEHOLDERS
 
 _VARIABLE = "^[A-Za-z_][A-Za-z0-9_.-]*$"
@@ -54,9 +54,7 @@ class SiteTrainer(FastNetwork, PodIdentity):
     that of spec.allow.image. Default: the chart's trainingPods.recipesImage if it ends in that
     digest, and otherwise the training's repository."""
 
-    image_pull_secrets: (
-        Annotated[list[PullSecret], Field(max_length=8, json_schema_extra=KEYED_BY_NAME)] | None
-    ) = None
+    image_pull_secrets: PullSecrets | None = None
     """Secrets with credentials for the registry of the image."""
 
     node_selector: Labels | None = None

@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from fedoperator.api.base import Model, Rule
+from fedoperator.api.base import AS_SET, Model, Rule
 from fedoperator.api.field_types import MetricName, ObjectName, Quantity
 
 Pattern = Annotated[str, Field(min_length=1, max_length=253, title="pattern of names")]
@@ -12,7 +12,7 @@ Patterns = Annotated[list[Pattern], Field(min_length=1, max_length=64)]
 Access = Literal["Served", "Mounted"]
 AccessModes = Annotated[
     list[Literal["ReadWriteOnce", "ReadWriteMany", "ReadWriteOncePod"]],
-    Field(min_length=1, max_length=3, json_schema_extra={"x-kubernetes-list-type": "set"}),
+    Field(min_length=1, max_length=3, json_schema_extra=AS_SET),
 ]
 
 

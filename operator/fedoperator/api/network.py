@@ -5,7 +5,7 @@ from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field
 
-from fedoperator.api.base import Model, Rule
+from fedoperator.api.base import AS_SET, Model, Rule
 
 
 def _is_cidr(text: str) -> bool:
@@ -40,8 +40,7 @@ class Egress(Model):
     """Range of addresses that the pods may connect to, in CIDR notation."""
 
     ports: Annotated[
-        list[Annotated[int, Field(ge=1, le=65535)]],
-        Field(max_length=16, json_schema_extra={"x-kubernetes-list-type": "set"}),
+        list[Annotated[int, Field(ge=1, le=65535)]], Field(max_length=16, json_schema_extra=AS_SET)
     ] = []
     """Ports that the pods may connect to. Defaults to all ports."""
 
