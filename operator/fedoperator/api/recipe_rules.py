@@ -274,12 +274,7 @@ RULES = (
             f"!self.{f}.metric.startsWith('memorization_'))"
             for f in ("stop", "keep")
         ),
-        lambda spec: (
-            not any(
-                goal and goal.metric and goal.metric.startswith("memorization_")
-                for goal in (spec.stop, spec.keep)
-            )
-        ),
+        lambda spec: not any(m.startswith("memorization_") for m in spec.named_metrics.values()),
         "has no scores for spec.stop or spec.keep; name another metric there",
     ),
     _check_memorization(

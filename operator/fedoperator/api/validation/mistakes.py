@@ -111,15 +111,11 @@ def _check_metrics(spec: TrainingSpec) -> Iterator[tuple[str, str]]:
     if recipe is None or not recipe.info.generates or not spec.evaluator_names:
         return
     of_check = MEMORIZATION_METRICS if spec.memorization else ()
-    asked = {
-        "spec.stop.metric": spec.stop.metric if spec.stop else None,
-        "spec.keep.metric": spec.keep.metric,
-    }
-    for field, metric in asked.items():
+    for field, metric in spec.named_metrics.items():
         if metric in _GENERATED and not recipe.max_new_tokens:
             remedy = "set spec.recipe.maxNewTokens"
             yield field, f"{recipe.name} reports {metric} only if it generates answers; {remedy}"
-        elif metric and metric not in (*_OF_TEXT, *of_check):
+        elif metric not in (*_OF_TEXT, *of_check):
             usable = [name for name in _OF_TEXT if recipe.max_new_tokens or name not in _GENERATED]
             yield field, f"{recipe.name} does not report {metric}; use one of {', '.join(usable)}"
 

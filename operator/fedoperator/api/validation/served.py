@@ -12,8 +12,8 @@ NEEDS_MOUNT = (
 
 
 def can_serve(spec: TrainingSpec) -> bool:
-    has_site = any(participant.site is not None for participant in spec.participants)
-    return not has_site and all((one.nodes or 1) == 1 for one in spec.trainers_by_path.values())
+    trainers = spec.trainers_by_path.values()
+    return not spec.has_sites and all((one.nodes or 1) == 1 for one in trainers)
 
 
 def choose_access(spec: TrainingSpec) -> Access:

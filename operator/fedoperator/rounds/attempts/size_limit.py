@@ -33,7 +33,7 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
     count = max(1, sum(2 if isinstance(task, FineTuneStatus) else 1 for task in tasks))
     large = len(rnd.spec.invited) >= LARGE_ROUND
     text = min(2048, TEXT_BUDGET // count)
-    ranked = {goal.metric for goal in (spec.stop, spec.keep) if goal and goal.metric}
+    ranked = set(spec.named_metrics.values())
     metrics = max(1, len(ranked), min(contract.METRICS_LIMIT, METRICS_BUDGET // count))
 
     def cut(role: Role, task: TaskStatus) -> TaskStatus:
@@ -79,7 +79,6 @@ def select_metrics[T](spec: TrainingSpec, metrics: Mapping[str, T], limit: int) 
     """At most `limit` metrics, preferring those of stop and keep, then chrF, accuracy and loss."""
     if len(metrics) <= limit:
         return dict(metrics)
-    wanted = (spec.stop.metric if spec.stop else None, spec.keep.metric)
-    first = [*filter(None, wanted), "chrf", "accuracy", "loss"]
+    first = [*spec.named_metrics.values(), "chrf", "accuracy", "loss"]
     chosen = sorted(metrics, key=lambda n: (first.index(n) if n in first else len(first), n))
     return {name: metrics[name] for name in sorted(chosen[:limit])}

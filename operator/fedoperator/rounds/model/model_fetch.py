@@ -75,10 +75,9 @@ def describe_way_out(training: Training, task: TaskStatus) -> str:
         return ""
     revision = f" --revision {base.revision}" if base.revision else ""
     claim, where = f"{training.name}-base", f"-n {training.namespace}"
-    has_sites = any(participant.site for participant in training.spec.participants)
     return (
         f". To do without the Hub, run `hf download {base.hub}{revision} --local-dir base` where "
         f"you can reach it, set spec.model.base.claimName to {claim} in place of the other fields "
         f"of base, and start again with `kubectl delete fedt {training.name} {where}` and "
         f"`fedtrain apply FILE {where} --claim {claim}=base`"
-    ) + ("; each site then needs its own copy of the model" if has_sites else "")
+    ) + ("; each site then needs its own copy of the model" if training.spec.has_sites else "")

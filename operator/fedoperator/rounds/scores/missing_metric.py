@@ -21,12 +21,8 @@ KEEP_FIELD = "spec.keep.metric"
 
 def list_missing(spec: TrainingSpec, status: RoundStatus) -> Iterator[tuple[str, str]]:
     """Each field that names a metric which nobody has reported in a round, and that metric."""
-    asked = {
-        "spec.stop.metric": spec.stop.metric if spec.stop is not None else None,
-        KEEP_FIELD: spec.keep.metric,
-    }
-    for field, metric in asked.items():
-        if metric is not None and not _is_reported(metric, status):
+    for field, metric in spec.named_metrics.items():
+        if not _is_reported(metric, status):
             yield field, metric
 
 
