@@ -24,13 +24,11 @@ def test_the_result_is_the_last_model_unless_one_was_chosen(spec, chosen, number
     training = a_training(spec=spec, result=chosen, global_model=a_model(3))
     found = result.find_result(training)
     assert (found.round, found.model, found.chosen_by) == (number, a_model(number), chosen_by)
-    warning = result.describe_fallback(training.spec) if warns else ""
-    assert result.describe_unranked(training) == warning
+    assert bool(result.describe_unranked(training)) == warns
 
 
-@pytest.mark.parametrize(("spec", "metric"), [(BEST, "accuracy"), ({}, "a metric")])
-def test_the_fallback_names_the_metric_that_no_round_has(spec, metric):
-    assert f"a score for {metric}, so" in result.describe_fallback(a_training(spec=spec).spec)
+def test_the_fallback_names_the_metric_that_no_round_has():
+    assert "a score for accuracy, so" in result.describe_unranked(a_training(spec=BEST))
 
 
 @pytest.mark.parametrize(

@@ -47,8 +47,10 @@ def check_metadata(metadata: Any, what: str = "training") -> Iterator[Finding]:
         if field not in FIELDS:
             yield f"metadata.{field}", field, describe_unknown_field(field, FIELDS)
     yield from _check_name(metadata.get("name"), metadata.get("generateName"), what)
-    yield from _check_labels(metadata.get("labels"))
-    yield from _check_annotations(metadata.get("annotations"))
+    for field, check in (("labels", _check_labels), ("annotations", _check_annotations)):
+        given = metadata.get(field)
+        wrong = list(_check_string_map(f"metadata.{field}", given))
+        yield from wrong or check(given or {})
 
 
 def _check_name(name: object, prefix: object, kind: str) -> Iterator[Finding]:
@@ -79,11 +81,7 @@ def _check_string_map(field: str, given: object) -> Iterator[Finding]:
             yield f"{field}.{key}", value, what
 
 
-def _check_labels(given: object) -> Iterator[Finding]:
-    wrong = list(_check_string_map("metadata.labels", given))
-    yield from wrong
-    if wrong or not isinstance(given, dict):
-        return
+def _check_labels(given: dict[Any, str | None]) -> Iterator[Finding]:
     for key, value in given.items():
         if not isinstance(key, str) or not KEY.fullmatch(key):
             yield f"metadata.labels.{key}", key, _invalid_key_message(key)
@@ -93,11 +91,7 @@ def _check_labels(given: object) -> Iterator[Finding]:
             yield f"metadata.labels.{key}", value, message
 
 
-def _check_annotations(given: object) -> Iterator[Finding]:
-    wrong = list(_check_string_map("metadata.annotations", given))
-    yield from wrong
-    if wrong or not isinstance(given, dict):
-        return
+def _check_annotations(given: dict[Any, str | None]) -> Iterator[Finding]:
     for key in given:
         if not KEY.fullmatch(key.lower()):
             yield f"metadata.annotations.{key}", key, _invalid_key_message(key)

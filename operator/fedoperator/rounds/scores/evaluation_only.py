@@ -12,14 +12,13 @@ from fedoperator.rounds.participants import contributions
 
 def describe_end(spec: TrainingSpec, tasks: Sequence[TaskStatus]) -> tuple[Phase, Problem]:
     """The outcome once all `tasks` of the evaluation are over. It takes one result to succeed."""
-    count = sum(task.state == "Reported" for task in tasks)
-    if not count:
+    reported = {task.name for task in tasks if task.state == "Reported"}
+    if not reported:
         first = next(task for task in tasks if task.state != "Dropped")
         cause = f"{first.name}: {first.reason or first.state}: {first.message}"
         return "Failed", Problem(reason="NotEvaluated", message=f"no evaluation succeeded; {cause}")
-    reported = {task.name for task in tasks if task.state == "Reported"}
     absent = [name for name in spec.evaluator_names if name not in reported]
-    who = pluralize(count, "participant") if count > 1 else min(reported)
+    who = pluralize(len(reported), "participant") if len(reported) > 1 else min(reported)
     text = f"{who} evaluated {describe_model(spec)}, and nothing was trained"
     end = Problem(reason="EvaluationDone", message=text)
     return "Succeeded", contributions.qualify(end, contributions.describe_names(absent))
