@@ -63,7 +63,7 @@ def _describe_suspension(source: Source, training: Training) -> Iterator[str]:
     if isinstance(source, LocalSource):
         if _has_listened(source):
             yield "leave `fedtrain run` running until it says that the sites have stopped"
-    elif any(participant.site for participant in training.spec.participants):
+    elif training.spec.has_sites:
         yield "a site that is away stops when it reconnects; see `fedtrain site list`"
 
 

@@ -99,7 +99,7 @@ def estimate_round(
     assert needs.update_bytes is not None
     ranks, whole = _count_ranks(spec), needs.model_bytes
     encoded = needs.update_bytes + transfers.estimate_remainders(spec, model).participant // 2
-    is_patched = needs.patch_bytes and any(one.site for one in spec.participants)
+    is_patched = needs.patch_bytes and spec.has_sites
     is_resident = spec.pods == "Resident"
     exchange = {
         "upload": 8 * line.current.up / line.bits_per_second if line else 0,

@@ -30,7 +30,7 @@ def is_needed(document: dict[str, Any], old: Training) -> bool:
     model, spec = old.status.global_model, old.spec
     is_stuck = old.status.phase in ("Blocked", "Failed") and old.status.output is None
     is_untrained = model is None or model.round == 0
-    is_own = spec.budget is None and not any(one.site for one in spec.participants)
+    is_own = spec.budget is None and not spec.has_sites
     if not (is_stuck and is_untrained and is_own and document["metadata"]["name"] == old.name):
         return False
     try:

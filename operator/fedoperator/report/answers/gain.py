@@ -84,7 +84,7 @@ def _explain_absence(training: Training) -> tuple[str, str]:
         return "Not measured", f"This training makes no such comparison. To get it, {how}."
     if result.keeps_scores_private(training):
         where = "Each site finds its own comparison on its page, and in its model card."
-        if not any(one.site for one in training.spec.participants):
+        if not training.spec.has_sites:
             where = "Each finds its own comparison on its scratch volume."
         return "Kept by the participants", f"The privacy budget keeps scores with them. {where}"
     rows = training.status.baselines.participants if training.status.baselines else []

@@ -89,5 +89,5 @@ def describe_placement(spec: TrainingSpec, address: GatewayAddress | None) -> It
     """Say where participants with a site will train; `address` is None without --listen."""
     if address is not None:
         yield f"gateway listening on {address}"
-    elif any(participant.site is not None for participant in spec.participants):
+    elif spec.has_sites:
         yield "--listen is not set, so all participants train locally instead of at their sites"

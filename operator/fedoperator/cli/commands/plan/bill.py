@@ -292,7 +292,7 @@ def _list_assumptions(spec: TrainingSpec, given: Inputs) -> Iterator[str]:
     if spec.pods != "Resident":
         return
     yield "no Kueue, which turns resident pods off"
-    if any(one.site for one in spec.participants):
+    if spec.has_sites:
         yield "sites keep their processes between rounds"
     if spec.idle_timeout:
         yield "no pod reaches idleTimeout"
