@@ -312,9 +312,8 @@ async def test_a_busy_server_is_asked_again_after_its_retry_after():
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     host = f"http://127.0.0.1:{runner.addresses[0][1]}"
-    session = api_session.ApiSession(
-        api_session.Configuration(host=host), lambda *request: told.append(request[2])
-    )
+    session = api_session.ApiSession(api_session.Configuration(host=host))
+    session.on_request = lambda *request: told.append(request[2])
     try:
         assert await session.request("POST", "/apis/batch/v1/namespaces/n/jobs", {}) == {}
         assert told == ["429", "429", "201"]
