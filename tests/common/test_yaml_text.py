@@ -1,5 +1,7 @@
 """`yaml_text` changes one field of a YAML text, and keeps all other text as a person wrote it."""
 
+import itertools
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -87,6 +89,15 @@ VALUES = st.recursive(
 def test_any_value_is_read_again(document: dict, field: str, value: object) -> None:
     text = yaml_text.replace_field(dump_yaml(document), field, value)
     assert yaml_text.load_documents(text) == [document | {field: value}]
+
+
+def test_text_that_looks_like_a_number_stays_text() -> None:
+    texts = ["".join(one) for n in range(1, 5) for one in itertools.product("01+-._xXe", repeat=n)]
+    assert yaml_text.load_documents(dump_yaml(texts)) == [texts]
+
+
+def test_a_hexadecimal_number_is_read_in_either_case() -> None:
+    assert yaml_text.load_documents("[0x1f, 0X1F, -0X1f]") == [[31, 31, -31]]
 
 
 def test_nested_fields_and_further_documents_leave_other_lines_alone():

@@ -47,6 +47,10 @@ class _Loader(yaml.SafeLoader):
                 key.value = json.dumps(self.yaml_constructors[key.tag](self, key))
                 key.tag = self.DEFAULT_SCALAR_TAG
 
+    def integer(self, node: yaml.ScalarNode) -> int:
+        node.value = node.value.lower()  # PyYAML knows 0x, but not 0X.
+        return self.construct_yaml_int(node)
+
     def number(self, node: yaml.ScalarNode) -> int | float:
         """Read a float as Go writes it: whole numbers below 1e21 become integers."""
         given: float = self.construct_yaml_float(node)
@@ -60,22 +64,21 @@ _Loader.yaml_implicit_resolvers = {
     first: [(tag, form) for tag, form in resolvers if tag not in (_TIMESTAMP, _FLOAT, _INT)]
     for first, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
 }
-_Loader.add_implicit_resolver(
-    _INT, re.compile(r"^[-+]?(0|[1-9][0-9_]*|0[xX][0-9a-fA-F_]+|0[0-7_]+)$"), list("-+0123456789")
-)
-_Loader.add_implicit_resolver(
-    _FLOAT,
-    re.compile(
-        r"^([-+]?([0-9][0-9_]*\.[0-9_]*|\.[0-9][0-9_]*|[0-9]+(?=[eE]))([eE][-+]?[0-9]+)?"
-        r"|[-+]?\.(inf|Inf|INF)|\.(nan|NaN|NAN))$"
-    ),
-    list("-+0123456789."),
-)
-_Loader.add_constructor(_FLOAT, _Loader.number)
-# Quote text like 12e4, which PyYAML reads as text, but kubectl and `_Loader` as a number.
+_NUMBERS = {
+    _INT: r"^[-+]?(0|[1-9][0-9_]*|0[xX][0-9a-fA-F_]+|0[0-7_]+)$",
+    _FLOAT: r"^([-+]?([0-9][0-9_]*\.[0-9_]*|\.[0-9][0-9_]*|[0-9]+(?=[eE]))([eE][-+]?[0-9]+)?"
+    r"|[-+]?\.(inf|Inf|INF)|\.(nan|NaN|NAN))$",
+}
+for _tag, _form in _NUMBERS.items():
+    _Loader.add_implicit_resolver(_tag, re.compile(_form), list("-+0123456789."))
+    # Quote text like 12e4 or -.5, which PyYAML reads as text, but kubectl and we as a number.
+    _Dumper.add_implicit_resolver(_tag, re.compile(_form), list("-+0123456789."))
+# kubectl also allows underscores before an exponent.
 _Dumper.add_implicit_resolver(
     _FLOAT, re.compile(r"^[-+]?[0-9._]+[eE][-+]?[0-9]+$"), list("-+0123456789.")
 )
+_Loader.add_constructor(_INT, _Loader.integer)
+_Loader.add_constructor(_FLOAT, _Loader.number)
 
 
 def load_documents(text: str) -> list[Any]:
