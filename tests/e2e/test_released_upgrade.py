@@ -226,7 +226,7 @@ PRIVATE_GATE = """    import os, time
     rnd.submit("""
 
 
-def test_a_private_training_keeps_its_consent_and_its_former_default_quorum(released):
+def test_a_private_training_keeps_its_consent_and_its_quorum(released):
     tag, name = f"localhost/fedtrain/released-trainer:{LATEST}", "private.south"
     with lock.alone("images", seconds=3600):  # a budget needs torch
         build_released(tag, released.source, "trainer")
@@ -255,12 +255,13 @@ def test_a_private_training_keeps_its_consent_and_its_former_default_quorum(rele
     apply()
     allow(released, name, "--scratch=scratch")
     given = read_consent(name)["spec"]
+    quorum = stack.get("fedt", "private", "-n", NAMESPACE)["spec"]["quorum"]
     wait_until("both participants are in round 2", are_held, pause=2)
     for namespace in (NAMESPACE, SITE):
         upgrade(namespace, stack.CHART, image, "--reset-then-reuse-values")
         wait_until("the old pods are gone", lambda at=namespace: list_images(at) == {image})
     apply()
-    assert stack.get("fedt", "private", "-n", NAMESPACE)["spec"]["quorum"]["minimum"] == 1
+    assert stack.get("fedt", "private", "-n", NAMESPACE)["spec"]["quorum"] == quorum
     for namespace, member in ((NAMESPACE, "north"), (SITE, "south")):
         job = f"job/private-train-2-{member}-1"
         stack.kubectl("exec", "-n", namespace, job, "--", "touch", "/tmp/2")
