@@ -88,6 +88,12 @@ def test_the_index_has_the_format_of_hugging_face_and_always_the_same_bytes(fold
     assert index_text(dict(reversed(files.items()))) == text
 
 
+def test_a_tensor_cannot_be_put_into_two_files() -> None:
+    tensors = plan([("w", "F32", (2,))])
+    with pytest.raises(ValueError, match=r"'w' is in both one.safetensors and two.safetensors"):
+        index_text({"one.safetensors": tensors, "two.safetensors": tensors})
+
+
 def test_nothing_is_left_open_after_a_refusal(folder: Path) -> None:
     (folder / shard_name(2, 3)).write_bytes(b"no tensors")
     before = len(os.listdir("/dev/fd"))

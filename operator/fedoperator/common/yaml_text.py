@@ -71,7 +71,7 @@ _NUMBERS = {
 }
 for _tag, _form in _NUMBERS.items():
     _Loader.add_implicit_resolver(_tag, re.compile(_form), list("-+0123456789."))
-    # Quote text like 12e4 or -.5, which PyYAML reads as text, but kubectl and we as a number.
+    # Quote text like 12e4 or -.5, which kubectl and `_Loader` would read as a number.
     _Dumper.add_implicit_resolver(_tag, re.compile(_form), list("-+0123456789."))
 # kubectl also allows underscores before an exponent.
 _Dumper.add_implicit_resolver(

@@ -75,8 +75,10 @@ class Digest:
     def update(
         self, name: str, dtype: str, shape: tuple[int, ...], tile_index: int, tile: str | bytes
     ) -> None:
-        """Record a tile's hash."""
+        """Record a tile's hash. Raises ValueError if the tensor's dtype or shape has changed."""
         tensor = self._tensors.setdefault(name, _Tensor(dtype, tuple(shape)))
+        if (tensor.dtype, tensor.shape) != (dtype, tuple(shape)):
+            raise ValueError(f"{name} was {tensor.dtype} {tensor.shape}, now {dtype} {shape}")
         tensor.tiles[tile_index] = tile.hex() if isinstance(tile, bytes) else tile
 
     def hexdigest(self) -> str:

@@ -123,7 +123,8 @@ def index_text(files: Mapping[str, Iterable[TensorInfo]]) -> str:
     total = 0
     for file, tensors in files.items():
         for info in tensors:
-            weight_map[info.name] = file
+            if weight_map.setdefault(info.name, file) != file:
+                raise ValueError(f"{info.name!r} is in both {weight_map[info.name]} and {file}")
             total += info.nbytes
     document = {"metadata": {"total_size": total}, "weight_map": weight_map}
     return json.dumps(document, indent=2, sort_keys=True) + "\n"
