@@ -94,6 +94,7 @@ def predict(export, texts, multi_label):
         ),
     ],
 )
+@pytest.mark.usefixtures("in_float32")
 def test_the_scores_are_those_of_the_export_on_all_test_files(tmp_path, recipe, fields):
     tests, reported = train(tmp_path, recipe, fields)
     fedtrain("export", tmp_path / "out", tmp_path / "model", "--base", tmp_path / "base")
