@@ -62,7 +62,14 @@ def test_a_full_volume_blocks_the_training_while_the_members_keep_their_updates(
 @pytest.mark.promise
 @pytest.mark.parametrize("pods", ["PerRound", "Resident"])
 @pytest.mark.parametrize("number", [1, 2])
-@pytest.mark.parametrize("end", [(Failure.FREE, "Disrupted"), (Failure.COUNTED, "Terminated")])
+@pytest.mark.parametrize(
+    "end",
+    [
+        (Failure.FREE, "Disrupted"),
+        (Failure.COUNTED, "Terminated"),
+        (Failure.COUNTED, "BackoffLimitExceeded"),  # the deleted pod is already gone
+    ],
+)
 @pytest.mark.parametrize("is_hub_back", [False, True])
 def test_a_pod_that_is_stopped_without_a_hub_leaves_its_attempt_to_the_next_pod(
     pods, number, end, is_hub_back

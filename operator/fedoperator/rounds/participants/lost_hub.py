@@ -9,6 +9,8 @@ from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import Failure, WorkloadStatus
 
 HUB_AWAY = "HubAway"
+# A deleted pod reports the first reason. Once it is gone, only its Job's reason is left.
+_DELETED = ("Terminated", "BackoffLimitExceeded")
 
 
 def holds_up(context: Context, task: TaskStatus) -> bool:
@@ -27,7 +29,7 @@ def keeps_attempt(context: Context, task: TaskStatus, job: WorkloadStatus) -> bo
 
 def was_stopped(context: Context, job: WorkloadStatus) -> bool:
     """Whether a served participant's Job has failed because its pod was evicted or deleted."""
-    is_deleted = job.problem is not None and job.problem.reason == "Terminated"
+    is_deleted = job.problem is not None and job.problem.reason in _DELETED
     is_stopped = job.failure is Failure.FREE or is_deleted
     return is_stopped and context.spec.exchange.is_served and bool(job.key.participant)
 
