@@ -9,7 +9,7 @@ from fedoperator.rounds.context import Context
 from fedoperator.rounds.observed import Failure, WorkloadStatus
 
 HUB_AWAY = "HubAway"
-# A deleted pod reports the first reason. Once it is gone, only its Job's reason is left.
+# A deleted pod reports Terminated. Once it is gone, only its Job's BackoffLimitExceeded is left.
 _DELETED = ("Terminated", "BackoffLimitExceeded")
 
 
