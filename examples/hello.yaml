@@ -11,7 +11,7 @@ spec:
   evaluation: {by: north}
   exchange: {size: 1Gi, accessModes: [ReadWriteOnce]}
   trainer:
-    image: fedtrain/controller:0.12.0  # has NumPy and the SDK
+    image: fedtrain/controller:0.13.0  # has NumPy and the SDK
     command:
     - python
     - -c

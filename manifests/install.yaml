@@ -16,8 +16,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 automountServiceAccountToken: false
 ---
@@ -30,8 +30,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
     grafana_dashboard: "1"
   annotations:
@@ -4673,12 +4673,12 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 data:
-  controllerImage: "registry.example.com/fedtrain/controller:0.12.0"
-  trainingPods: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"fetchEgress\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.12.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"supplementalGroups\":[],\"tolerations\":[]}"
+  controllerImage: "registry.example.com/fedtrain/controller:0.13.0"
+  trainingPods: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"fetchEgress\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.13.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"supplementalGroups\":[],\"tolerations\":[]}"
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -10923,7 +10923,7 @@ spec:
           message: 'existing participants can change only while the training is suspended; set suspend:
             true with the change, then false'
           fieldPath: .spec.participants
-        title: 0.12.0
+        title: 0.13.0
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -13370,7 +13370,7 @@ spec:
             type: object
         required:
         - spec
-        title: 0.12.0
+        title: 0.13.0
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -13667,8 +13667,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -13722,8 +13722,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -13739,8 +13739,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [fedtrain.dev]
@@ -13755,8 +13755,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -13777,8 +13777,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [""]
@@ -13796,8 +13796,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 rules:
 - apiGroups: [coordination.k8s.io]
@@ -13817,8 +13817,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -13836,8 +13836,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -13857,8 +13857,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   selector:
@@ -13883,8 +13883,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: test
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   clusterIP: None
@@ -13905,8 +13905,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: operator
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 1
@@ -13937,7 +13937,7 @@ spec:
       terminationGracePeriodSeconds: 30
       containers:
       - name: operator
-        image: "registry.example.com/fedtrain/controller:0.12.0"
+        image: "registry.example.com/fedtrain/controller:0.13.0"
         imagePullPolicy: IfNotPresent
         resources:
           limits:
@@ -13963,9 +13963,9 @@ spec:
         command: [python, -m, fedoperator]
         env:
         - name: FEDTRAIN_CONTROLLER_IMAGE
-          value: "registry.example.com/fedtrain/controller:0.12.0"
+          value: "registry.example.com/fedtrain/controller:0.13.0"
         - name: FEDTRAIN_TRAINING_PODS
-          value: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"fetchEgress\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.12.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"supplementalGroups\":[],\"tolerations\":[]}"
+          value: "{\"aggregationResources\":{\"limits\":{},\"requests\":{\"cpu\":\"100m\",\"memory\":\"256Mi\"}},\"allowConsolidation\":false,\"allowSidecars\":false,\"allowed\":{\"annotations\":[],\"labels\":[],\"serviceAccounts\":[]},\"annotations\":{},\"copiedLabels\":[],\"fetchEgress\":[],\"imagePullSecrets\":[],\"labels\":{},\"nodeSelector\":{},\"readOnlyRootFilesystem\":false,\"recipeRequests\":{\"cpu\":\"100m\",\"memory\":\"512Mi\"},\"recipesImage\":\"registry.example.com/fedtrain/recipes:0.13.0\",\"release\":{\"imagePullSecrets\":[],\"namespace\":\"fedtrain-system\"},\"securityAssignedBy\":\"Spec\",\"sharedMemoryPerGpu\":\"1Gi\",\"supplementalGroups\":[],\"tolerations\":[]}"
         - name: FEDTRAIN_NAMESPACE
           value: ""
         - name: FEDTRAIN_LEASE_NAMESPACE
@@ -14044,8 +14044,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: tracker
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   failurePolicy: Ignore
@@ -14085,8 +14085,8 @@ metadata:
     app.kubernetes.io/name: fedtrain
     app.kubernetes.io/instance: fedtrain
     app.kubernetes.io/component: tracker
-    helm.sh/chart: fedtrain-0.12.0
-    app.kubernetes.io/version: "0.12.0"
+    helm.sh/chart: fedtrain-0.13.0
+    app.kubernetes.io/version: "0.13.0"
     app.kubernetes.io/managed-by: Helm
 spec:
   policyName: fedtrain-system-fedtrain-tracker

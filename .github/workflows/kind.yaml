@@ -12,7 +12,7 @@ jobs:
     - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
     - run: kind create cluster
     - run: make image-controller
-    - run: kind load docker-image fedtrain/controller:0.12.0
+    - run: kind load docker-image fedtrain/controller:0.13.0
     - run: helm install fedtrain charts/fedtrain -n fedtrain --create-namespace --wait
     - run: kubectl apply -n fedtrain -f examples/hello.yaml
     - run: kubectl wait -n fedtrain fedt/hello --for=condition=Complete --timeout=5m

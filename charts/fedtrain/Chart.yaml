@@ -2,8 +2,8 @@ apiVersion: v2
 name: fedtrain
 description: Federated training of large models as a Kubernetes resource
 type: application
-version: 0.12.0
-appVersion: 0.12.0
+version: 0.13.0
+appVersion: 0.13.0
 # podFailurePolicy, podReplacementPolicy and the CEL rules of the CRDs are all there from here on.
 kubeVersion: ">=1.32.0-0"
 keywords: [federated-learning, pytorch, machine-learning, operator]
@@ -17,7 +17,7 @@ annotations:
   artifacthub.io/operatorCapabilities: Seamless Upgrades
   artifacthub.io/images: |
     - name: controller
-      image: registry.example.com/fedtrain/controller:0.12.0
+      image: registry.example.com/fedtrain/controller:0.13.0
   artifacthub.io/crds: |
     - kind: FederatedTraining
       version: v1alpha1

@@ -6,7 +6,7 @@ spec:
   rounds: 3
   pods: Resident  # each hospital's process stays from round to round
   trainer:
-    image: registry.example.com/fedtrain/trainer:0.12.0  # a laptop needs no image
+    image: registry.example.com/fedtrain/trainer:0.13.0  # a laptop needs no image
     command: [python, train.py]
   participants:
   - name: north

@@ -28,5 +28,5 @@ spec:
   - {name: south, data: {claimName: south}}
   - {name: west, data: {claimName: west}}
   # Only a cluster needs the rest.
-  trainer: {image: registry.example.com/fedtrain/recipes:0.12.0}
+  trainer: {image: registry.example.com/fedtrain/recipes:0.13.0}
   exchange: {size: 2Gi, accessModes: [ReadWriteOnce]}  # the volume for models and updates

@@ -29,5 +29,5 @@ spec:
   - {name: south, data: {claimName: south}, scratch: {claimName: south-scratch}}
   - {name: west, data: {claimName: west}, scratch: {claimName: west-scratch}}
   # Only a cluster needs the rest.
-  trainer: {image: registry.example.com/fedtrain/recipes:0.12.0}
+  trainer: {image: registry.example.com/fedtrain/recipes:0.13.0}
   exchange: {size: 2Gi, accessModes: [ReadWriteOnce]}

@@ -42,5 +42,5 @@ spec:
     scratch: {claimName: west-scratch}
     identity: {secretName: west}
   # Only a cluster needs the rest.
-  trainer: {image: registry.example.com/fedtrain/recipes:0.12.0}
+  trainer: {image: registry.example.com/fedtrain/recipes:0.13.0}
   exchange: {size: 2Gi, accessModes: [ReadWriteOnce]}

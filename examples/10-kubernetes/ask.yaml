@@ -13,7 +13,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: ask
-        image: fedtrain/recipes:0.12.0
+        image: fedtrain/recipes:0.13.0
         imagePullPolicy: Never  # kind loads the image; remove this line to use a registry
         command:
         - python

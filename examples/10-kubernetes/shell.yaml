@@ -11,7 +11,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
   - name: shell
-    image: fedtrain/controller:0.12.0
+    image: fedtrain/controller:0.13.0
     imagePullPolicy: Never  # kind loads the image; remove this line to use a registry
     command: [sleep, infinity]
     securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}

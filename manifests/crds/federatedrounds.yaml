@@ -2441,4 +2441,4 @@ spec:
             type: object
         required:
         - spec
-        title: 0.12.0
+        title: 0.13.0

@@ -6239,4 +6239,4 @@ spec:
           message: 'existing participants can change only while the training is suspended; set suspend:
             true with the change, then false'
           fieldPath: .spec.participants
-        title: 0.12.0
+        title: 0.13.0

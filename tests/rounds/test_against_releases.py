@@ -49,25 +49,7 @@ class Intended:
     reason: str
 
 
-INTENDED: list[Intended] = [
-    Intended(
-        release=LATEST,
-        seeds={
-            FEWER_IN_ALL: [
-                *(321, 323, 325, 329, 332, 333, 334, 335, 337, 338, 339),
-                *(340, 344, 345, 346, 351, 353, 354, 355, 356, 359),
-            ],
-            FEWER_OF_A_MEMBER: [
-                *(325, 326, 327, 330, 333, 334, 340, 344, 345),
-                *(346, 350, 351, 352, 353, 354, 355, 359),
-            ],
-            MORE_LOST_ATTEMPTS: [321, 327, 329, 333, 334, 338, 344, 345, 350, 353, 354, 359],
-            SLOWER: [327, 350, 351],
-        },
-        reason="A sample takes turns, so the members that chance favored get fewer. It also runs "
-        "no more tasks than its size, so a slow member delivers instead of a faster stand-in.",
-    )
-]
+INTENDED: list[Intended] = []
 
 play_version = functools.cache(release_comparison.play_version)
 

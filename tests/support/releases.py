@@ -22,6 +22,7 @@ RELEASES = {
     10: "db2b464d",
     11: "89c20bc2",
     12: "4259a45d",
+    13: "e0af23c9",
 }
 """The commit that released each format of stored data."""
 LATEST = RELEASES[max(RELEASES)]

@@ -9019,7 +9019,7 @@ spec:
           message: 'existing participants can change only while the training is suspended; set suspend:
             true with the change, then false'
           fieldPath: .spec.participants
-        title: 0.12.0
+        title: 0.13.0
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -11468,7 +11468,7 @@ spec:
             type: object
         required:
         - spec
-        title: 0.12.0
+        title: 0.13.0
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition

@@ -43,5 +43,5 @@ from fedtrain.contract.text_templates import *
 from fedtrain.contract.training_facts import *
 from fedtrain.contract.uploads import *
 
-VERSION = "0.12.0"
+VERSION = "0.13.0"
 """Version of fedtrain; the operator and the trainer library are released together."""
