@@ -106,7 +106,7 @@ def test_a_suspension_renews_the_time_for_retries(seconds):
 
 def test_one_that_has_waited_for_its_turn_still_has_its_retries():
     cluster = fine_tune(retries=1)
-    cluster.fail(start(cluster), Failure.FREE)
+    cluster.evict(start(cluster))
     read_north(cluster)
     wait(cluster, minutes=1)
     cluster.fail_to_start(cluster.task("north", Role.PERSONALIZE), AWAITING_TURN)
@@ -191,7 +191,7 @@ def test_one_that_waits_for_room_again_has_a_new_deadline_to_start(participants)
         cluster._replace(key, problem=None)
         assert read_north(cluster).state == "Invited"
         start(cluster)
-        cluster.fail(key, Failure.FREE)
+        cluster.evict(key)
         read_north(cluster)
         wait(cluster, minutes=1)
 

@@ -168,7 +168,7 @@ def test_free_failures_never_lead_to_quarantine():
     cluster = a_cluster(rounds=4, quarantine={"after": 1}, retries=0).in_round(1)
     for _ in range(3):
         for _ in range(4):
-            cluster.fail(cluster.task("north"), Failure.FREE, "Disrupted")
+            cluster.evict(cluster.task("north"))
             cluster.settle()
             cluster.advance_time(minutes=6)
             cluster.settle()

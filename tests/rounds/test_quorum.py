@@ -241,7 +241,7 @@ def test_a_quorum_raised_while_it_aggregates_holds_from_the_next_round_on():
     cluster = a_cluster(quorum={"minimum": 2}, retries=0).in_round(1)
     cluster.fail(cluster.task("north"))
     cluster.succeed_all(Role.TRAIN)
-    cluster.fail(cluster.active_tasks(Role.AGGREGATE)[0], Failure.FREE, "Disrupted")
+    cluster.evict(cluster.active_tasks(Role.AGGREGATE)[0])
     cluster.edit_spec(quorum={"minimum": 3}).settle()
     again = cluster.workloads[cluster.active_tasks(Role.AGGREGATE)[0]].task
     assert (again.minimum, len(again.candidates)) == (2, 2)

@@ -96,7 +96,7 @@ def test_no_new_pod_takes_the_room_of_a_hub_that_waits():
     cluster = start()
     north, _ = cluster.active_tasks(Role.TRAIN)
     cluster.jobs.pop(cluster.hub)
-    cluster.fail(north, Failure.FREE, "Disrupted")
+    cluster.evict(north)
     for _ in range(3):
         cluster.settle().advance_time(minutes=1)
     assert [key.participant for key in cluster.settle().active_tasks(Role.TRAIN)] == ["south"]

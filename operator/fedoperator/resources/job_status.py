@@ -31,14 +31,11 @@ UNSCHEDULED = frozenset({"Unschedulable", "SchedulerError", pod_status.NO_SCHEDU
 
 
 def observe(job: View, listed: Sequence[View] | None, now: datetime) -> WorkloadStatus | None:
-    """Read a Job like `read_job`, and add what only the passing of time or a missing pod reveals.
-    `listed` are its pods, or None if nobody has listed them."""
+    """Read a Job like `read_job`, and add what only the passing of time reveals."""
     pods = listed or ()
-    workload = read_job(job, pods)
+    workload = read_job(job, listed)
     if workload is None:
         return None
-    if listed is not None:
-        workload = _detect_preemption(workload, job, listed)
     workload = detect_lost_node(workload, pods, now)
     if workload.state is WorkloadState.PENDING:
         stuck = pod_status.detect_stuck_sidecar(pods, workload.key.role, now)
@@ -77,8 +74,10 @@ def apply_events(
     return replace(workload, problem=problem)
 
 
-def read_job(job: View, pods: Sequence[View] = ()) -> WorkloadStatus | None:
-    """Read the state of a Job's task; None if the Job does not have fedtrain's labels."""
+def read_job(job: View, listed: Sequence[View] | None = None) -> WorkloadStatus | None:
+    """Read the state of a Job's task; None if the Job does not have fedtrain's labels. `listed` are
+    its pods, or None if nobody has listed them."""
+    pods = listed or ()
     key, meta = labels.attempt_key(job), job["metadata"]
     if key is None:
         return None
@@ -107,7 +106,10 @@ def read_job(job: View, pods: Sequence[View] = ()) -> WorkloadStatus | None:
         workload = replace(workload, admitted_at=datetime.fromisoformat(started))
     # An injected sidecar may fail the Job when it is stopped, although our containers succeeded.
     if failed and pod_status.count_succeeded(pods, key.role) < _nodes(job):
-        result = pod_status.read_failure(failed, pods, key.role, in_site=labels.is_in_site(job))
+        in_site, scheduler = labels.is_in_site(job), gangs.get_other_scheduler(job)
+        result = pod_status.read_failure(
+            failed, listed, key.role, in_site=in_site, scheduler=scheduler
+        )
         return result.apply_to(workload)
     if succeeded or failed:
         return pod_status.read_success(pods).apply_to(workload)
@@ -177,23 +179,6 @@ def _final_conditions(job: View) -> tuple[View | None, View | None]:
     true = {c["type"]: c for c in conditions if c["status"] == "True"}
     failed = true.get("FailureTarget") or true.get("Failed")
     return failed, true.get("SuccessCriteriaMet") or true.get("Complete")
-
-
-def _detect_preemption(workload: WorkloadStatus, job: View, pods: Sequence[View]) -> WorkloadStatus:
-    """Excuse a Job of another scheduler that has failed because its pods were deleted. KAI, for
-    example, preempts that way, without the condition DisruptionTarget."""
-    failed, _ = _final_conditions(job)
-    if workload.at_site or workload.failure is not Failure.COUNTED or failed is None:
-        return workload
-    scheduler = gangs.get_other_scheduler(job)
-    if scheduler is None or failed.get("reason") != "BackoffLimitExceeded":
-        return workload
-    # A pod that has failed by itself stays, whereas a deleted one goes once its Job has counted it.
-    kept = (pod for pod in pods if not is_deleting(pod))
-    if any((pod.get("status") or {}).get("phase") == "Failed" for pod in kept):
-        return workload
-    message = f"a pod was deleted, which is taken for a preemption by {scheduler}"
-    return TaskResult.from_failure(Failure.FREE, "Disrupted", message).apply_to(workload)
 
 
 def _nodes(job: View) -> int:

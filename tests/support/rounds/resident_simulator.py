@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from fedoperator.resources.task_result import TaskResult
 from fedoperator.rounds.observed import (
     AttemptKey,
     Failure,
@@ -187,6 +188,14 @@ class ResidentCluster(SimulatedCluster):
             result=result or None,
         )
         self._fail_task(identity, carrier)
+
+    def _end_pod(self, identity: AttemptKey, outcome: TaskResult) -> None:
+        carrier = self.job_for(identity)
+        assert carrier is not None, f"no pod does {identity}"
+        if self.jobs[carrier].resident:
+            self._fail_job(carrier, outcome.failure, outcome.problem, result=outcome.result)
+        else:
+            super()._end_pod(identity, outcome)
 
     def _fail_task(self, identity: AttemptKey, carrier: AttemptKey) -> None:
         """Fail a task. A failed aggregation does not end the hub; any other failed task ends its
