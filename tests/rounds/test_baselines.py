@@ -164,7 +164,9 @@ def test_the_deadline_counts_once_for_each_round_and_the_evaluation():
     cluster.mark_ready(cluster.task("north", Role.ALONE))
     cluster.settle().advance_time(minutes=29)
     assert len(cluster.settle().active_tasks()) == 3  # the others wait for north to make room
-    cluster.advance_time(minutes=2)
+    cluster.advance_time(minutes=1)
+    assert len(cluster.settle().active_tasks()) == 2
+    cluster.advance_time(minutes=10)
     status = cluster.settle().training.status
     assert status.message.endswith("the baseline Alone is missing for east, north, south")
     assert [event.reason for event in cluster.events if event.warning] == ["Late"] * 3

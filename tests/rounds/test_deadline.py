@@ -73,7 +73,6 @@ def test_the_late_are_invited_again_if_the_quorum_is_missed():
 def test_a_late_update_is_not_counted_after_the_round_was_closed():
     cluster = ready(a_cluster(quorum=QUORUM).in_round(1))
     late = cluster.task("north")
-    seen = tuple(cluster.jobs.values())
     cluster.succeed(cluster.task("south"))
     cluster.succeed(cluster.task("east"))
     cluster.settle()
@@ -82,7 +81,6 @@ def test_a_late_update_is_not_counted_after_the_round_was_closed():
     cluster.succeed(late)
     cluster.settle()
     assert [c.name for c in cluster.round().status.candidates] == ["east", "south"]
-    assert seen
 
 
 def test_pods_made_again_for_a_job_deleted_by_hand_have_a_clock_from_zero():

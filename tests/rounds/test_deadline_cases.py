@@ -18,13 +18,14 @@ NEVER, MUCH_LATER, MOMENT = None, 10_000, 0.01
 FAIL, NO_DEADLINE, ALL_THREE = {"onMiss": "Fail"}, {"deadline": None}, {"minimum": 3}
 CONFIRMED = {"heard_at": at(15)}
 PAUSE = {"pauses": (Pause(start=at(6), end=at(8)),)}
+IN_LINE = {"in_line": {(Role.TRAIN, "north")}}
 TWO_HOLDERS, THREE_HOLDERS = sealed(3, holders=2), sealed(3, holders=3)
-FIELDS = {  # the round's phase, the field with the tasks, their class, and their clock
-    Role.TRAIN: ("Training", "participants", TaskStatus, "quorum_at"),
-    Role.OPEN: ("Opening", "openings", OpeningStatus, "opening_since"),
-    Role.EVALUATE: ("Published", "evaluation", TaskStatus, "evaluating_since"),
-    Role.PERSONALIZE: ("Published", "personalization", FineTuneStatus, "personalizing_since"),
-    Role.ALONE: ("Published", "alone", TaskStatus, "alone_since"),
+FIELDS = {  # the round's phase, the field with the tasks, and their class
+    Role.TRAIN: ("Training", "participants", TaskStatus),
+    Role.OPEN: ("Opening", "openings", OpeningStatus),
+    Role.EVALUATE: ("Published", "evaluation", TaskStatus),
+    Role.PERSONALIZE: ("Published", "personalization", FineTuneStatus),
+    Role.ALONE: ("Published", "alone", TaskStatus),
 }
 
 
@@ -32,9 +33,9 @@ FIELDS = {  # the round's phase, the field with the tasks, their class, and thei
 class Case:
     """North's task in round 2 of 3, with a quorum of one and a deadline of 10.
 
-    Its Job was created at 1. At 3, the quorum reported or the tasks of another role began. If it
-    runs, it has done so since 5. `states` are those of north, south and east, and each dict changes
-    fields of the object that it names.
+    Its Job was created at 1. At 3, the operator first saw the round as it is, and started its
+    clocks. If it runs, it has done so since 5. `states` are those of north, south and east, and
+    each dict changes fields of the object that it names. test_holds.py has the longer histories.
     """
 
     states: str
@@ -49,20 +50,20 @@ class Case:
 
     def build(self, now):
         """The context at the minute `now`, the round, and north's task."""
-        phase, tasks_field, kind, clock = FIELDS[self.role]
+        phase, tasks_field, kind = FIELDS[self.role]
         task, *others = build_tasks(self.states, kind, message="40%; 2 MB/s")
         task = task.replace(started_at=at(5) if task.state == "Running" else None)
-        task = task.replace(**self.task)
-        status = {tasks_field: [task, *(other.replace(**self.others) for other in others)]}
-        if self.role is not Role.TRAIN or "Reported" in self.states:
-            status[clock] = at(3)
+        tasks = [task, *(other.replace(**self.others) for other in others)]
+        rnd = a_round(2, phase=phase, prepare=TaskStatus(state="Reported"), **{tasks_field: tasks})
+        seen = deadline.enforce(self.build_context(task, 3), rnd)
+        task, *others = getattr(seen, tasks_field)
+        task = task.replace(**{"not_before": None, **self.task})
+        rnd = rnd.replace(status=seen.replace(**{tasks_field: [task, *others]}))
+        return self.build_context(task, now), rnd, task
+
+    def build_context(self, task, now):
         context = Context(self.build_training(), self.build_jobs(task, now), {}, at(now))
-        context = replace(context, **{"prepared": True, **self.context})
-        return (
-            context,
-            a_round(2, phase=phase, prepare=TaskStatus(state="Reported"), **status),
-            task,
-        )
+        return replace(context, **{"prepared": True, **self.context})
 
     def build_training(self):
         members = [{"name": n, "site": n if n in self.sites else None} for n in NAMES[:3]]
@@ -113,7 +114,7 @@ def check_late_at(case, minute):
     ("case", "minute"),
     [
         (Case("Running"), 15),
-        (Case("Running Reported", context={"last_freed_at": at(9)}), 15),
+        (Case("Running Reported", context={"is_room_taken": True}), 15),
         (Case("Running", job={"queue": "team-a"}), 15),
         (Case("Running", Role.EVALUATE), 15),
         (Case("Running", Role.OPEN), 15),
@@ -121,7 +122,7 @@ def check_late_at(case, minute):
         (Case("Running", quorum=NO_DEADLINE), NEVER),
         (Case("Running", Role.OPEN, quorum=NO_DEADLINE), 35),  # key holders get half an hour
         (Case("Running", spec={"suspend": True}), NEVER),
-        (Case("Running", job={"awaits_turn": True}), 15),
+        (Case("Running", context=IN_LINE), 15),
         (Case("Running", context=PAUSE), 17),
         (Case("Running", context={"restarted_at": at(9)}), 19),
         (at_site("Running", job=CONFIRMED, context={"restarted_at": at(9)}), 15),
@@ -134,9 +135,7 @@ def test_a_running_task_has_one_deadline(case, minute):
     check_late_at(case, minute)
 
 
-QUEUE, FREED = {"has_queue": True}, {"last_freed_at": at(9)}
 STARTED = {"started_at": at(2)}
-ANOTHER_WAITS = {"awaits_turn": True, "key": AttemptKey(Role.TRAIN, 2, "east", 1)}
 
 
 @pytest.mark.parametrize(
@@ -147,38 +146,14 @@ ANOTHER_WAITS = {"awaits_turn": True, "key": AttemptKey(Role.TRAIN, 2, "east", 1
         (Case("Invited Reported", quorum={"minimum": 2}), NEVER),
         (Case("Invited Reported", context={"prepared": False}), NEVER),
         *((Case("Invited", role), 13) for role in FIELDS if role is not Role.TRAIN),
-        # With `fedtrain run`:
-        (Case("Invited Reported", job={"awaits_turn": True}), NEVER),
-        (Case("Invited Reported", job=ANOTHER_WAITS), 13),
-        # With Kueue:
-        (Case("Invited:Queued Reported"), NEVER),
-        (Case("Invited:Inadmissible Reported"), NEVER),
-        (Case("Invited Reported", job=None, context=QUEUE), NEVER),
-        (Case("Invited:Refused Reported", job=None, context=QUEUE), 13),
-        (Case("Invited Reported", context=QUEUE), 13),
-        (Case("Invited Reported", job={"queue": "a"}), NEVER),
-        (Case("Invited Reported", job={"queue": "a", "admitted_at": at(2)}), 13),
-        (Case("Invited Reported", job={"queue": "a", "admitted_at": at(7)}), 17),
-        (Case("Invited:JobSuspended Reported", job={"queue": "a", "queued": True}), 13),
+        (Case("Invited Reported", context=IN_LINE), NEVER),
+        (Case("Invited Reported", context={"in_line": {(Role.TRAIN, "east")}}), 13),
         (at_site("Invited:Queued Reported"), 13),
-        # Without Kueue, its turn comes when another task makes room.
-        (Case("Invited Reported", context=FREED), 19),
-        (Case("Invited:Unschedulable Reported", context=FREED), 19),
-        (Case("Invited:Unschedulable Reported", context={"last_freed_at": at(2)}), 13),
-        (Case("Invited:ImagePullFailed Reported", context=FREED), 13),
-        (Case("Retrying:FailedCreate Reported", context=FREED), 13),
-        (Case("Invited Reported Late", others=STARTED), 22),
-        (Case("Invited Reported Late", others=STARTED, sites=("east",)), 13),
-        (Case("Invited Reported Late"), 13),
-        (Case("Invited Reported Failed", others=STARTED), 13),
+        (at_site("Invited:Downloading Reported"), 13),
     ],
 )
 def test_a_waiting_task_has_one_deadline_once_it_holds_up_the_round_and_has_its_turn(case, minute):
     check_late_at(case, minute)
-
-
-def test_room_that_a_late_task_has_made_counts_at_the_very_deadline():
-    assert Case("Invited Reported Late", others=STARTED).enforce(13).state == "Invited"
 
 
 @pytest.mark.parametrize(("role", "can_fail"), [(Role.EVALUATE, True), (Role.INIT, False)])
@@ -283,8 +258,8 @@ def test_an_absence_that_can_fail_the_training_counts_from_when_it_is_noticed(ca
 @pytest.mark.parametrize(
     ("case", "minute"),
     [
-        (at_site("Invited:SiteAway"), 11),
-        (at_site("Invited:ConsentMissing"), 11),
+        (at_site("Invited:SiteAway"), 13),
+        (at_site("Invited:ConsentMissing"), 13),
         (at_site("Invited:Downloading"), 101),
         (at_site("Invited:Queued"), 101),
         (at_site("Running:UploadFailing"), 15),
@@ -373,9 +348,10 @@ def test_an_upload_with_an_extension_shows_that_it_is_overdue(case, now, reason)
 
 @pytest.mark.parametrize("role", FIELDS)
 def test_a_suspension_resets_every_clock(role):
-    context, rnd, _ = Case("Invited Reported", role, spec={"suspend": True}).build(6)
-    stopped = rnd.status.replace(**{FIELDS[role][-1]: None})
-    assert deadline.enforce(context, rnd) == deadline.stop_clocks(rnd.status) == stopped
+    _, rnd, _ = Case("Invited Reported", role).build(6)
+    context, suspended, _ = Case("Invited Reported", role, spec={"suspend": True}).build(6)
+    assert rnd.status != suspended.status
+    assert deadline.enforce(context, rnd) == deadline.stop_clocks(rnd.status) == suspended.status
 
 
 @pytest.mark.parametrize(
@@ -406,7 +382,7 @@ def test_an_overdue_site_that_is_back_gets_a_new_deadline(earlier_reason, case, 
     context, rnd, task = case.build(now)
     before = task.replace(reason=earlier_reason)
     after = deadline.account_for_outage(context, rnd, case.role, before, task)
-    assert after == (task.replace(started_at=at(now)) if is_renewed else task)
+    assert after == (task.replace(turn_at=at(now)) if is_renewed else task)
 
 
 @pytest.mark.parametrize(

@@ -200,7 +200,7 @@ def test_a_participant_waits_for_the_jobs_of_others_for_as_long_as_they_take():
 
     cluster.admit(south)
     cluster.fail_to_start(south)
-    cluster.advance_time(seconds=29)
+    cluster.settle().advance_time(seconds=29)
     assert cluster.settle().participant("south", 1).state == "Invited"
     cluster.advance_time(seconds=1)
     assert cluster.settle().participant("south", 1).state == "Late"

@@ -102,8 +102,6 @@ def read_job(job: View, listed: Sequence[View] | None = None) -> WorkloadStatus 
     workload = replace(workload, queue=queue)
     if is_suspended(job) and not (failed or succeeded):
         return replace(workload, problem=queue_status.explain_suspension(queue), queued=True)
-    if queue and (started := (job.get("status") or {}).get("startTime")):
-        workload = replace(workload, admitted_at=datetime.fromisoformat(started))
     # An injected sidecar may fail the Job when it is stopped, although our containers succeeded.
     if failed and pod_status.count_succeeded(pods, key.role) < _nodes(job):
         in_site, scheduler = labels.is_in_site(job), gangs.get_other_scheduler(job)

@@ -32,8 +32,8 @@ class Context:
         prepared: whether the folders, the base model and any hub are ready for participants.
         watching_since, pauses, restarted_at, sites: as in `Observed`.
         has_queue: whether Kueue manages any Job in this cluster.
-        last_freed_at: when a participant's Job in this cluster last ended, which freed its
-            resources, or `now` while one is running.
+        is_room_taken: whether a participant's Job runs in this cluster, and will free resources.
+        in_line: the roles and participants that `fedtrain run` will start once others have ended.
     """
 
     training: Training
@@ -47,7 +47,8 @@ class Context:
     restarted_at: datetime | None = None
     sites: Mapping[str, SiteStatus] | None = None
     has_queue: bool = False
-    last_freed_at: datetime | None = None
+    is_room_taken: bool = False
+    in_line: frozenset[tuple[Role, str]] = frozenset()
 
     @property
     def spec(self) -> TrainingSpec:

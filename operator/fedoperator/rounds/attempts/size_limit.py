@@ -59,7 +59,6 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
             update["before"] = select_metrics(spec, task.before, metrics)
         if large and not task.is_open:
             update["started_at"] = None
-            update["turn_at"] = None
             if isinstance(task, FineTuneStatus):
                 update |= {"interrupted_at": None, "away_since": None}
         return task.replace(**update)

@@ -38,7 +38,6 @@ def abandon(status: RoundStatus, cause: Problem) -> RoundStatus:
         ],
         openings=[drop(task) if task.is_open else task for task in status.openings],
         accepted=f"0/{len(status.participants)}",
-        opening_since=None,
         not_before=None,
     )
 

@@ -118,16 +118,13 @@ def advance_opening(context: Context, rnd: FederatedRound) -> RoundStatus:
     spec, status = context.spec, rnd.status
     if spec.suspend:
         return status
-    # As in participants/deadline.py, no deadline runs while the hub of resident pods is missing.
-    now = context.now if context.prepared else None
     lost = {task.name for task in status.openings if _is_missing(task)}
     new = _assign_masks(spec, status.openings, lost)
     openings = [*status.openings, *new]
     if all(_is_covered(openings, seed, done=True) for seed in spec.key_holders):
         return status.replace(phase="Aggregating", aggregation=retry.start(status.aggregation))
     if any_open(openings):
-        since = now if new else status.opening_since
-        return status.replace(openings=openings, opening_since=since, not_before=None)
+        return status.replace(openings=openings, not_before=None)
     if status.not_before is None:
         return retry.record_miss(status, context.now)
     if not context.is_past(status.not_before):
@@ -135,7 +132,7 @@ def advance_opening(context: Context, rnd: FederatedRound) -> RoundStatus:
     new = _assign_masks(spec, status.openings, ())
     names = {task.name for task in new}
     kept = [t for t in status.openings if not (_is_missing(t) and t.name in names)]
-    return status.replace(openings=[*kept, *new], opening_since=now, not_before=None)
+    return status.replace(openings=[*kept, *new], not_before=None)
 
 
 def find_missing_holders(spec: TrainingSpec, status: RoundStatus) -> Problem | None:

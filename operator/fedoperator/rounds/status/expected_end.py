@@ -178,8 +178,9 @@ def _expect_task_end(
         return now
     if task.stage != Stage.TRAINING or task.ends_at is None:
         return None
-    if spec.quorum.time_limit is None or task.started_at is None:
+    own = next((one for one in status.participants if one.name == task.name), None)
+    if spec.quorum.time_limit is None or own is None or own.runs_since is None:
         return task.ends_at
-    longer = extra_time.find_limit(spec.quorum, status, Role.TRAIN, task)
+    longer = extra_time.find_limit(spec.quorum, status, Role.TRAIN, own)
     limit = longer or spec.quorum.time_limit
-    return max(now, min(task.ends_at, task.started_at + limit))
+    return max(now, min(task.ends_at, own.runs_since + limit))
