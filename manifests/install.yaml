@@ -11350,6 +11350,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -11357,6 +11362,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -11388,8 +11397,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -11488,6 +11498,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -11495,6 +11510,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -11526,8 +11545,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -11629,6 +11649,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -11636,6 +11661,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -11667,8 +11696,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -11765,6 +11795,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -11772,6 +11807,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -11803,8 +11842,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -11925,6 +11965,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -11932,6 +11977,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -11963,8 +12012,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -12062,6 +12112,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -12069,6 +12124,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -12100,8 +12159,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -12182,11 +12242,6 @@ spec:
                 maxItems: 100
                 type: array
                 x-kubernetes-list-type: atomic
-              openingSince:
-                format: date-time
-                type: string
-                description: When key holders were last asked to open the sum. Their deadline counts
-                  from then.
               aggregation:
                 description: The task that makes the global model from the updates in `candidates`.
                 properties:
@@ -12215,6 +12270,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -12222,6 +12282,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -12253,8 +12317,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -12406,8 +12471,7 @@ spec:
               evaluatingSince:
                 format: date-time
                 type: string
-                description: When the evaluation began, which starts the deadline of evaluators not
-                  yet running.
+                description: When the evaluation began.
               evaluation:
                 description: The evaluations of this round's global model, one for each evaluator.
                 items:
@@ -12439,6 +12503,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -12446,6 +12515,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -12477,8 +12550,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -12690,11 +12764,6 @@ spec:
                 required:
                 - metric
                 type: object
-              personalizingSince:
-                format: date-time
-                type: string
-                description: When fine-tuning began, which starts the deadline of participants not
-                  yet running.
               personalization:
                 description: The tasks that fine-tune the last global model, with the metrics before
                   and after.
@@ -12727,6 +12796,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -12734,6 +12808,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -12765,8 +12843,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -12908,11 +12987,6 @@ spec:
                   - worst
                   - best
                   type: object
-              aloneSince:
-                format: date-time
-                type: string
-                description: When the baseline Alone began, which starts the deadline of participants
-                  not yet running.
               alone:
                 description: The tasks of the baseline Alone, in the last round, with the metrics
                   of their models.
@@ -12945,6 +13019,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -12952,6 +13031,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -12983,8 +13066,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -13086,6 +13170,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -13093,6 +13182,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -13124,8 +13217,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -13240,6 +13334,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -13247,6 +13346,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -13278,8 +13381,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string

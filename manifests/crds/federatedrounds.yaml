@@ -421,6 +421,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -428,6 +433,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -459,8 +468,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -559,6 +569,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -566,6 +581,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -597,8 +616,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -700,6 +720,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -707,6 +732,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -738,8 +767,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -836,6 +866,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -843,6 +878,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -874,8 +913,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -996,6 +1036,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -1003,6 +1048,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -1034,8 +1083,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -1133,6 +1183,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -1140,6 +1195,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -1171,8 +1230,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -1253,11 +1313,6 @@ spec:
                 maxItems: 100
                 type: array
                 x-kubernetes-list-type: atomic
-              openingSince:
-                format: date-time
-                type: string
-                description: When key holders were last asked to open the sum. Their deadline counts
-                  from then.
               aggregation:
                 description: The task that makes the global model from the updates in `candidates`.
                 properties:
@@ -1286,6 +1341,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -1293,6 +1353,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -1324,8 +1388,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -1477,8 +1542,7 @@ spec:
               evaluatingSince:
                 format: date-time
                 type: string
-                description: When the evaluation began, which starts the deadline of evaluators not
-                  yet running.
+                description: When the evaluation began.
               evaluation:
                 description: The evaluations of this round's global model, one for each evaluator.
                 items:
@@ -1510,6 +1574,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -1517,6 +1586,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -1548,8 +1621,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -1761,11 +1835,6 @@ spec:
                 required:
                 - metric
                 type: object
-              personalizingSince:
-                format: date-time
-                type: string
-                description: When fine-tuning began, which starts the deadline of participants not
-                  yet running.
               personalization:
                 description: The tasks that fine-tune the last global model, with the metrics before
                   and after.
@@ -1798,6 +1867,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -1805,6 +1879,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -1836,8 +1914,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -1979,11 +2058,6 @@ spec:
                   - worst
                   - best
                   type: object
-              aloneSince:
-                format: date-time
-                type: string
-                description: When the baseline Alone began, which starts the deadline of participants
-                  not yet running.
               alone:
                 description: The tasks of the baseline Alone, in the last round, with the metrics
                   of their models.
@@ -2016,6 +2090,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -2023,6 +2102,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -2054,8 +2137,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -2157,6 +2241,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -2164,6 +2253,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -2195,8 +2288,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -2311,6 +2405,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -2318,6 +2417,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -2349,8 +2452,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string

@@ -212,3 +212,22 @@ def test_the_hub_ends_with_its_server(hub):
     os.kill(hub.server_pid, signal.SIGKILL)
     assert hub.process.wait(60) == Exit.TRY_AGAIN
     assert Message.decode((hub.folder / "message").read_text()).reason == "FileServerDied"
+
+
+@pytest.mark.promise
+def test_a_member_keeps_one_update_on_the_volume_whatever_its_attempts_send(hub):
+    def send(attempt):
+        task = a_task(attempt=attempt)
+        status, _ = ask(hub, "PUT", f"{task.output}/{UPDATE}", b"update")
+        return status == 200 and ask(hub, "PUT", f"{task.output}/{RECEIPT}", a_receipt(task, 6))[0]
+
+    hub.open(a_task(attempt=4), first=2)
+    assert [send(attempt) for attempt in (1, 5, 2, 4, 3, 2)] == [
+        False,
+        False,
+        200,
+        200,
+        False,
+        False,
+    ]
+    assert os.listdir(hub.root / "updates/north/1") == ["4"]

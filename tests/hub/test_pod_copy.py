@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import subprocess
+from dataclasses import replace
 
 import pytest
 
@@ -74,22 +75,83 @@ def test_a_job_that_is_made_again_does_not_train_again(hub):
         assert Message.decode((scratch / "message").read_text()).result["samples"] == 1
     assert (scratch / "trained").read_text() == "1"
     assert (scratch / contract.COPIED_FILE).exists()
-    assert os.listdir(scratch / ".copies/pods") == []
+    assert len(os.listdir(scratch / ".copies/pods")) == 1
+    assert not list(scratch.glob(".copies/**/*.safetensors"))
 
 
-def test_sigterm_ends_the_wait_for_the_hub_and_the_next_pod_sends_the_update(hub):
+def leave_unsent_update(hub):
+    """Stop a pod that waits for the hub. Return the next attempt's task, and the scratch folder."""
     task, scratch = initialize(hub)
-    pod = finish_without_hub(hub, task, scratch)
+    (data := hub.folder / "data/notes").mkdir(parents=True)
+    for name in ("a", "b"):
+        (data / name).write_text("one\ntwo\n")
+    pod = finish_without_hub(hub, task, scratch, FEDTRAIN_DATA=str(data.parent))
     while "retrying" not in pod.stdout.readline():
         assert pod.poll() is None
     pod.send_signal(signal.SIGTERM)
     assert finish(pod) == Exit.TRY_AGAIN
     hub.start()
-    hub.open(task)
-    assert finish(hub.launch(task, SCRIPT)) == Exit.OK
-    assert (hub.root / task.output / contract.UPDATE_FILE).stat().st_size > 400_000
+    return a_task(attempt=2, model=task.model), scratch
+
+
+def deliver(hub, task, first=1, **variables):
+    """Run the next pod, and return the attempt that it reports if that is an earlier one."""
+    hub.open(task, first=first)
+    variables = {"FEDTRAIN_DATA": str(hub.folder / "data"), **variables}
+    assert finish(hub.launch(task, SCRIPT, **variables)) == Exit.OK
+    return Message.decode((hub.folder / "north-scratch/message").read_text()).result.get("attempt")
+
+
+@pytest.mark.promise
+def test_the_next_pods_deliver_a_finished_update_until_the_round_rejects_it(hub):
+    task, scratch = leave_unsent_update(hub)
+    assert deliver(hub, task) == 1
+    assert (hub.root / "updates/north/1/1" / contract.UPDATE_FILE).stat().st_size > 400_000
+    assert deliver(hub, a_task(attempt=3, model=task.model)) == 1
     assert (scratch / "trained").read_text() == "1"
-    assert os.listdir(scratch / ".copies/pods") == []
+    assert not list(scratch.glob(".copies/**/*.safetensors"))
+    assert deliver(hub, a_task(attempt=4, model=task.model), first=2) is None
+    assert (scratch / "trained").read_text() == "11"
+    assert os.listdir(hub.root / "updates/north/1") == ["4"]
+
+
+def erase_record(folder):
+    """Only the size tells, because some tools keep a file's time."""
+    before = (file := folder / "data/notes/a").stat()
+    file.write_text("one\n")
+    os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+def damage_update(folder):
+    (file,) = folder.glob(f"north-scratch/.copies/**/{contract.UPDATE_FILE}")
+    file.write_bytes(file.read_bytes()[:-4096] + bytes(4096))
+
+
+CHANGES = {
+    "erased record": erase_record,
+    "erased file": lambda folder: (folder / "data/notes/a").unlink(),
+    "corrected record": lambda folder: (folder / "data/notes/b").write_text("one\nsix\n"),
+    "damaged update": damage_update,
+    "other spec": {contract.SPEC_HASH_ENV: "fedcba9876543210"},
+    "other parameters": None,
+}
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_pod_trains_again_unless_it_would_have_made_the_same_update(hub, change):
+    task, scratch = leave_unsent_update(hub)
+    variables = {}
+    if callable(CHANGES[change]):
+        CHANGES[change](hub.folder)
+    elif change == "other spec":
+        variables = CHANGES[change]
+    else:
+        task = replace(task, parameters={"rate": 2})
+    assert deliver(hub, task, **variables) is None
+    assert (scratch / "trained").read_text() == "11"
+    assert os.listdir(hub.root / "updates/north/1") == ["2"]
+    assert not list(scratch.glob(".copies/**/*.safetensors"))
 
 
 def test_a_resident_script_gets_past_submit_and_reports_only_what_the_hub_has(hub):
@@ -109,7 +171,7 @@ def test_a_resident_script_gets_past_submit_and_reports_only_what_the_hub_has(hu
 def test_a_base_model_is_copied_once_repaired_and_replaced(hub):
     def train(attempt):
         again = a_task(attempt=attempt, model=task.model)
-        hub.open(again)
+        hub.open(again, first=attempt)
         assert finish(hub.launch(again, SCRIPT, **copies)) == Exit.OK
         (file,) = scratch.glob(".copies/bases/*/model.safetensors")
         return file

@@ -7,14 +7,12 @@ import sys
 import pytest
 import yaml
 
-from fedtrain.identity.keys import SecretKey
-from fedtrain.identity.roster import Roster
 from tests.support.docs import ROOT
+from tests.support.local.identities import seal
 from tests.support.tiers import for_release
 
 pytestmark = [pytest.mark.processes, pytest.mark.linux]
 
-NAMES = ("north", "south", "west")
 SEALED = {"strategy": {"normBound": 100.0}, "weight": {"by": "Uniform"}, "quorum": {"minimum": 3}}
 
 TWO_RANKS = """
@@ -61,20 +59,6 @@ VARIANTS = {
 QUICK = ("resident", "sealed-per-round")
 
 
-def seal(folder, spec):
-    """Add identities to the spec, and return the flags that provide them."""
-    keys = {name: SecretKey.generate(name) for name in NAMES}
-    roster = Roster.from_keys([key.public for key in keys.values()], NAMES[:2])
-    for name, key in keys.items():
-        (folder / name).mkdir()
-        (folder / name / "key").write_text(key.line + "\n")
-        (folder / name / "roster.json").write_text(roster.to_json())
-    spec["privacy"] = {"roster": roster.fingerprint, "keyHolders": list(NAMES[:2])}
-    for one in spec["participants"]:
-        one["identity"] = {"secretName": one["name"]}
-    return [f"--secret={name}={name}" for name in NAMES]
-
-
 def train(folder, variant, program):
     folder.mkdir()
     training = yaml.safe_load((ROOT / "examples/hello.yaml").read_text())
@@ -104,4 +88,4 @@ def test_the_model_is_the_same(tmp_path, variant, monkeypatch):
     assert list(tmp_path.glob("*/out/copies/north/pods")) == [
         tmp_path / "served/out/copies/north/pods"
     ]
-    assert not list(tmp_path.glob("served/out/copies/*/pods/*"))
+    assert not list(tmp_path.glob("served/out/copies/**/*.safetensors"))

@@ -8,7 +8,7 @@ from fedoperator.rounds.jobs import admission
 from fedoperator.rounds.observed import Failure
 from fedtrain.contract import Role
 from tests.support.rounds.resident_simulator import ResidentCluster
-from tests.support.rounds.simulator import START, SimulatedCluster, a_training
+from tests.support.rounds.simulator import START, a_training
 
 SERVED = {"size": "1Gi", "access": "Served"}
 
@@ -62,34 +62,50 @@ def test_a_full_volume_blocks_the_training_while_the_members_keep_their_updates(
 @pytest.mark.promise
 @pytest.mark.parametrize("pods", ["PerRound", "Resident"])
 @pytest.mark.parametrize("number", [1, 2])
-@pytest.mark.parametrize(
-    "end",
-    [
-        (Failure.FREE, "Disrupted"),
-        (Failure.COUNTED, "Terminated"),
-        (Failure.COUNTED, "BackoffLimitExceeded"),  # the deleted pod is already gone
-    ],
-)
-@pytest.mark.parametrize("is_hub_back", [False, True])
-def test_a_pod_that_is_stopped_without_a_hub_leaves_its_attempt_to_the_next_pod(
-    pods, number, end, is_hub_back
-):
-    """Only the same attempt can send the update on the scratch claim, and so is not charged."""
+@pytest.mark.parametrize("stop", [ResidentCluster.evict, ResidentCluster.delete_pod])
+def test_the_update_of_a_stopped_pod_counts_under_its_own_number(pods, number, stop):
     cluster = start(pods=pods).in_round(number)
-    north, south = cluster.active_tasks(Role.TRAIN)
-    for key in (north, south):
-        cluster.mark_ready(key)
-    evicted = cluster.job_for(north)
-    cluster.settle().jobs.pop(cluster.hub)
-    cluster.settle().advance_time(minutes=15)
-    if is_hub_back:  # the operator sees both at once
-        cluster.mark_ready(*cluster.active_tasks(Role.PREPARE))
-    SimulatedCluster.fail(cluster, evicted, *end)
-    del cluster.finished[evicted]  # the next pod need not end the same way
-    cluster.settle().advance_time(minutes=1 if is_hub_back else 15)
+    first, second = stop_north(cluster, stop)
+    assert {first, second} <= set(cluster.reconcile().uploads)
+    cluster.succeed(second, attempt=1)
     cluster.in_round(number + 1)
-    accepted = [(task.state, task.attempt) for task in cluster.round(number).status.participants]
-    assert accepted == [("Accepted", 1)] * 2
+    north = cluster.participant("north", number)
+    assert (north.state, north.attempt, north.failures) == ("Accepted", 2, 0)
+    assert [one.attempt for one in cluster.round(number).status.candidates] == [1, 1]
+
+
+def stop_north(cluster, stop=ResidentCluster.evict):
+    """The attempt that is stopped, and the next one."""
+    cluster.mark_ready(first := cluster.task("north"))
+    stop(cluster.settle(), first)
+    cluster.settle().advance_time(minutes=1)
+    return first, cluster.settle().task("north")
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("made_in", [1, 2])
+def test_a_rejected_update_is_not_accepted_again(made_in):
+    cluster = start()
+    _, second = stop_north(cluster)
+    cluster.succeed(second, attempt=made_in)
+    cluster.succeed(cluster.task("south"))
+    (aggregation,) = cluster.settle().active_tasks(Role.AGGREGATE)
+    verdicts = {"verdicts": "N.", "reasons": {"N": "NotFinite"}}
+    cluster.fail(aggregation, Failure.VERDICTS, "TooFewAccepted", **verdicts)
+    cluster.settle().advance_time(minutes=1)
+    third = cluster.settle().task("north")
+    assert min(key.attempt for key in cluster.reconcile().uploads) == made_in + 1
+    cluster.succeed(third, attempt=made_in)
+    assert [one.attempt for one in cluster.settle().round(1).status.candidates] == [3, 1]
+
+
+def test_a_lost_result_is_asked_for_again_if_the_update_may_have_an_earlier_number():
+    members = [{"name": name, "scratch": {"claimName": name}} for name in ("north", "south")]
+    cluster = start().edit_spec(participants=members).settle()
+    cluster.succeed(stop_north(cluster)[1], silent=True)
+    cluster.succeed(cluster.task("south"), silent=True)
+    tasks = cluster.settle().round(1).status.participants
+    assert [(task.state, task.failures) for task in tasks] == [("Retrying", 0), ("Reported", 0)]
 
 
 def test_no_new_pod_takes_the_room_of_a_hub_that_waits():

@@ -21,6 +21,7 @@ from typing import Any
 from devcluster.ports import free_ports
 from fedtrain import contract
 from fedtrain.contract import ModelRef, ParticipantTask, PrepareTask, Role
+from tests.support import stopping
 from tests.support.hub_connections import End
 from tests.support.hub_process import TOKEN, TRAINER
 
@@ -103,9 +104,12 @@ class ServingHub:
         pid = self.process.pid
         return int(Path(f"/proc/{pid}/task/{pid}/children").read_text().split()[0])
 
-    def open(self, *tasks: ParticipantTask, **more: Any) -> None:
-        """Let the hub accept the outputs of these tasks, and wait until it does."""
-        ids = [contract.task_id(task) for task in tasks]
+    def open(self, *tasks: ParticipantTask, first: int = 1, **more: Any) -> None:
+        """Let the hub accept the outputs of these tasks, and the updates of their attempts since
+        `first`, and wait until it does."""
+        trains = (task for task in tasks if task.role is Role.TRAIN and task.attempt > first)
+        earlier = [replace(task, attempt=first) for task in trains]
+        ids = [contract.task_id(task) for task in (*earlier, *tasks)]
         with self._sending:
             self.operator.say({"tasks": {}, "open": ids, **more})
         wait_until(lambda: json.loads((self.folder / "open-tasks.json").read_text()) == ids)
@@ -125,6 +129,7 @@ class ServingHub:
             contract.FILES_KEY_ENV: (self.keys / task.participant).read_text(),
             contract.SCRATCH_ENV: str(scratch),
             contract.COPIES_ENV: str(scratch / ".copies"),
+            contract.SPEC_HASH_ENV: "0123456789abcdef",
             contract.MESSAGE_ENV: str(scratch / "message"),
             "HOME": str(scratch),
             "PYTHONPATH": TRAINER,
@@ -150,6 +155,7 @@ class ServingHub:
 def _run_served() -> None:
     from fedoperator.cli.main import main
     from fedoperator.local import runner
+    from fedoperator.rounds.jobs.resident_pods import hash_spec
     from fedoperator.runtime.local_commands import Machine
 
     decide, build_commands, (port,) = runner.decide, Machine.build_commands, free_ports(1)
@@ -172,7 +178,13 @@ def _run_served() -> None:
             name = workload.key.participant
             variables[contract.FILES_KEY_ENV] = (keys / name).read_text()
             variables[contract.COPIES_ENV] = str(self.folder.root / "copies" / name)
+            variables[contract.SPEC_HASH_ENV] = hash_spec(workload.training.spec, workload.key)
             del variables[contract.ROOT_ENV]
+            if stopping.STOPS_ENV in variables:
+                launcher = {"fedtrain.launch": stopping.__name__}
+                command = replace(
+                    command, arguments=[launcher.get(w, w) for w in command.arguments]
+                )
         return [replace(command, environment=variables), *others]
 
     runner.decide, Machine.build_commands = decide_served, build_served

@@ -9448,6 +9448,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -9455,6 +9460,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -9486,8 +9495,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -9586,6 +9596,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -9593,6 +9608,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -9624,8 +9643,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -9727,6 +9747,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -9734,6 +9759,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -9765,8 +9794,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -9863,6 +9893,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -9870,6 +9905,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -9901,8 +9940,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -10023,6 +10063,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -10030,6 +10075,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -10061,8 +10110,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -10160,6 +10210,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -10167,6 +10222,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -10198,8 +10257,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -10280,11 +10340,6 @@ spec:
                 maxItems: 100
                 type: array
                 x-kubernetes-list-type: atomic
-              openingSince:
-                format: date-time
-                type: string
-                description: When key holders were last asked to open the sum. Their deadline counts
-                  from then.
               aggregation:
                 description: The task that makes the global model from the updates in `candidates`.
                 properties:
@@ -10313,6 +10368,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -10320,6 +10380,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -10351,8 +10415,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string
@@ -10504,8 +10569,7 @@ spec:
               evaluatingSince:
                 format: date-time
                 type: string
-                description: When the evaluation began, which starts the deadline of evaluators not
-                  yet running.
+                description: When the evaluation began.
               evaluation:
                 description: The evaluations of this round's global model, one for each evaluator.
                 items:
@@ -10537,6 +10601,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -10544,6 +10613,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -10575,8 +10648,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -10788,11 +10862,6 @@ spec:
                 required:
                 - metric
                 type: object
-              personalizingSince:
-                format: date-time
-                type: string
-                description: When fine-tuning began, which starts the deadline of participants not
-                  yet running.
               personalization:
                 description: The tasks that fine-tune the last global model, with the metrics before
                   and after.
@@ -10825,6 +10894,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -10832,6 +10906,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -10863,8 +10941,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -11006,11 +11085,6 @@ spec:
                   - worst
                   - best
                   type: object
-              aloneSince:
-                format: date-time
-                type: string
-                description: When the baseline Alone began, which starts the deadline of participants
-                  not yet running.
               alone:
                 description: The tasks of the baseline Alone, in the last round, with the metrics
                   of their models.
@@ -11043,6 +11117,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -11050,6 +11129,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -11081,8 +11164,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -11184,6 +11268,11 @@ spec:
                     attempt:
                       description: Number of the task's latest attempt, counted from 1.
                       type: integer
+                    trainedIn:
+                      type: integer
+                      description: The attempt that made the last update that the participant has
+                        reported, if that is not the latest one. With a served volume, a pod sends
+                        the update that an earlier pod has finished.
                     failures:
                       description: Number of failed attempts that count against spec.retries.
                       type: integer
@@ -11191,6 +11280,10 @@ spec:
                       type: integer
                       description: Number of further failed attempts, which do not count because they
                         saved a checkpoint.
+                    deletions:
+                      type: integer
+                      description: Number of attempts whose pods were deleted. The first three do
+                        not count as failures.
                     failure:
                       description: 'Class of the last failure, which is Free, Counted, Contract, Data
                         or Verdicts. Verdicts: the aggregation rejected too many updates, and the
@@ -11222,8 +11315,9 @@ spec:
                     turnAt:
                       format: date-time
                       type: string
-                      description: When it was invited as a stand-in, or when its last wait for room,
-                        a queue or a download ended. It then has a deadline to start.
+                      description: Since when nothing has held the open task, such as a queue, a lack
+                        of room or a lost hub. Its deadline counts from then at the earliest, and
+                        none runs while this is absent.
                     notBefore:
                       format: date-time
                       type: string
@@ -11338,6 +11432,11 @@ spec:
                   attempt:
                     description: Number of the task's latest attempt, counted from 1.
                     type: integer
+                  trainedIn:
+                    type: integer
+                    description: The attempt that made the last update that the participant has reported,
+                      if that is not the latest one. With a served volume, a pod sends the update
+                      that an earlier pod has finished.
                   failures:
                     description: Number of failed attempts that count against spec.retries.
                     type: integer
@@ -11345,6 +11444,10 @@ spec:
                     type: integer
                     description: Number of further failed attempts, which do not count because they
                       saved a checkpoint.
+                  deletions:
+                    type: integer
+                    description: Number of attempts whose pods were deleted. The first three do not
+                      count as failures.
                   failure:
                     description: 'Class of the last failure, which is Free, Counted, Contract, Data
                       or Verdicts. Verdicts: the aggregation rejected too many updates, and the round
@@ -11376,8 +11479,9 @@ spec:
                   turnAt:
                     format: date-time
                     type: string
-                    description: When it was invited as a stand-in, or when its last wait for room,
-                      a queue or a download ended. It then has a deadline to start.
+                    description: Since when nothing has held the open task, such as a queue, a lack
+                      of room or a lost hub. Its deadline counts from then at the earliest, and none
+                      runs while this is absent.
                   notBefore:
                     format: date-time
                     type: string

@@ -9,6 +9,7 @@ from fedoperator.api.field_types import SCRATCH_PATH
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.resources import claims
 from fedoperator.resources.metadata import Object, View
+from fedoperator.rounds.jobs.resident_pods import hash_spec
 from fedoperator.rounds.workloads import Workload
 from fedtrain import contract
 
@@ -68,11 +69,15 @@ def build_variables(workload: Workload) -> dict[str, str]:
             variables[contract.BASE_CLAIM_ENV] = contract.IMPORT_MOUNT
             variables[contract.BASE_ENV] = f"{contract.IMPORT_MOUNT}/{base.path or ''}"
         return variables
-    return {
+    variables = {
         contract.COPIES_ENV: f"{SCRATCH_PATH}/.copies" if _has_scratch(workload) else _COPY_MOUNT,
         contract.COPY_BASE_ENV: "1" if copies_base(workload) else "",
         contract.FLUSH_ENV: "0",  # the hub flushes an update before it counts
     }
+    may_train = workload.key.role is contract.Role.TRAIN or workload.resident
+    if _has_scratch(workload) and may_train and workload.key.role.traits.runs_script:
+        variables[contract.SPEC_HASH_ENV] = hash_spec(workload.training.spec, workload.key)
+    return variables
 
 
 def build_key_variable(workload: Workload) -> Object:

@@ -32,6 +32,7 @@ class Plan:
         rounds: the FederatedRounds that are new (without a resource_version) or changed.
         dispatch: all tasks that the hub sends to resident pods, except the first of each Job.
         uploads: the participants' tasks whose output the hub accepts, if it serves the volume.
+            Two attempts of one task stand for all attempts from one to the other.
         idle_timeout: seconds without a task after which the hub stops a resident pod.
         shutdown: whether the hub stops all resident pods.
         prune_before: the oldest round to keep, as spec.history requires.

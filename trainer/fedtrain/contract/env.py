@@ -84,6 +84,10 @@ BASE_CLAIM_ENV = "FEDTRAIN_BASE_CLAIM"
 COPIES_ENV = "FEDTRAIN_COPIES"
 """Folder in which a pod keeps what it copies from the hub, and so its `FEDTRAIN_ROOT`."""
 
+SPEC_HASH_ENV = "FEDTRAIN_SPEC_HASH"
+"""Digest of the fields from which the pod was made, if its copy outlasts it. A pod sends an earlier
+pod's finished update only if both have the same."""
+
 COPY_BASE_ENV = "FEDTRAIN_COPY_BASE"
 """Set if the pod copies the base model too."""
 

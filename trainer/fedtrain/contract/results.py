@@ -5,14 +5,13 @@ import enum
 import errno
 import json
 import re
-import statistics
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
 
+from fedtrain.contract.adapter_width import report_width
 from fedtrain.contract.counts import find_counts_file
-from fedtrain.contract.paths import SCHEMA_FILE
 from fedtrain.contract.result_warnings import WARNING_KEY
 from fedtrain.contract.roles import Product, Role
 from fedtrain.contract.tasks import omit_new_fields
@@ -156,8 +155,8 @@ _RESULT_FIELDS: Mapping[Role, tuple[str, ...]] = {
 
 def parse_result(role: Role, text: str, folder: Path | None = None) -> dict[str, Any]:
     """Read a participant's result from its receipt, or from the manifest if it made the initial
-    model. With its `folder`, the result also says whether it has counts, or how wide the model is.
-    Raises ValueError if `text` is neither."""
+    model. With its `folder`, the result also says whether it has counts, how wide the model is, or
+    which earlier attempt has made the update. Raises ValueError if `text` is neither."""
     try:
         document = json.loads(text)
     except RecursionError as error:
@@ -167,6 +166,8 @@ def parse_result(role: Role, text: str, folder: Path | None = None) -> dict[str,
     result = {name: document[name] for name in _RESULT_FIELDS[role] if name in document}
     if folder and role.traits.product is Product.METRICS and find_counts_file(folder):
         result["counts"] = True
+    if folder and role is Role.TRAIN and str(document.get("attempt", folder.name)) != folder.name:
+        result["attempt"] = document["attempt"]
     if folder and role is Role.INIT:
         result |= report_width(folder)
     return result
@@ -224,19 +225,3 @@ class Message:
             message=str(document.get("message", "")),
             result=result if isinstance(result, dict) else {},
         )
-
-
-def report_width(folder: Path) -> dict[str, int]:
-    """What the result of a task says about the width of the initial model in `folder`.
-
-    It is read from the adapter, because the operator sees neither the model nor its config.
-
-    The width is the usual number of inputs of a layer with LoRA, and thus the hidden size. A model
-    without LoRA has none. Neither has a damaged one, which the next task that reads it refuses.
-    """
-    try:
-        tensors = json.loads((folder / SCHEMA_FILE).read_bytes())["tensors"]
-        inputs = [int(one["shape"][1]) for one in tensors if ".lora_A." in one["name"]]
-    except OSError, ValueError, TypeError, LookupError, OverflowError, RecursionError:
-        return {}
-    return {"width": statistics.median_low(inputs)} if inputs else {}

@@ -77,6 +77,15 @@ class FileClient:
 
         self._retry(upload_once)
 
+    def confirm(self, folder: str, receipt: Path) -> None:
+        """Ask whether the hub has published an output, and the round still accepts it."""
+
+        def confirm_once() -> None:
+            with receipt.open("rb") as file:
+                self._request("PUT", f"{folder}/{contract.RECEIPT_FILE}", file).read()
+
+        self._retry(confirm_once)
+
     def _list(self, folder: str) -> dict[str, int]:
         response = self._request("GET", f"{folder}/")
         body = response.read()

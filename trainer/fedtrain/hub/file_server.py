@@ -140,9 +140,9 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _receive(self, size: int, blocks: Iterator[bytes]) -> tuple[HTTPStatus, str]:
         output, _, name = unquote(self.path[1:]).rpartition("/")
-        if (task := self.server.files.find_task(self._participant, output)) is None:
-            return HTTPStatus.CONFLICT, "no open task has this output"
         try:
+            if (task := self.server.files.find_task(self._participant, output)) is None:
+                return HTTPStatus.CONFLICT, "no open task has this output"
             self.server.files.receive(task, name, size, blocks)
         except contract.UploadRefused as error:
             return HTTPStatus.BAD_REQUEST, str(error)

@@ -17,9 +17,10 @@ from pathlib import Path
 
 from fedtrain import contract
 from fedtrain.common import file_status, locks
-from fedtrain.contract import COPIES_ENV, ROOT_ENV, ParticipantTask, Role
-from fedtrain.errors import ExchangeError, raise_terminated
+from fedtrain.contract import COPIES_ENV, ROOT_ENV, ParticipantTask, Receipt, Role
+from fedtrain.errors import DataError, ExchangeError, raise_terminated
 from fedtrain.files import base_model, publication
+from fedtrain.hub import finished_update
 from fedtrain.log import log
 lazy from fedtrain.hub.file_client import FileClient
 
@@ -38,8 +39,8 @@ def hold(task: ParticipantTask) -> Iterator[None]:
 
 
 def pull(task: ParticipantTask) -> None:
-    """Copy a task's input, and its receipt if an earlier pod has sent one. If the hub lacks the
-    input, the task fails as it would on a mounted volume."""
+    """Copy a task's input, and its receipt if an earlier pod has finished the task. If the hub
+    lacks the input, the task fails as it would on a mounted volume."""
     if COPIES_ENV not in os.environ:
         return
     client = FileClient(task.participant)
@@ -47,6 +48,8 @@ def pull(task: ParticipantTask) -> None:
     with _lock(os.environ[ROOT_ENV]) as root:
         for folder in filter(None, (f"updates/{task.participant}", task.output, task.input)):
             client.download(folder, root / folder, with_state=needs_state)
+        if task.role is Role.TRAIN:
+            finished_update.take_over(task, root)
 
 
 def push(task: ParticipantTask) -> None:
@@ -55,11 +58,20 @@ def push(task: ParticipantTask) -> None:
         return
     with _lock(os.environ[ROOT_ENV]) as root:
         receipt = root / task.output / contract.name_receipt(task.role)
-        if file_status.exists(receipt):
-            others = [file for file in receipt.parent.iterdir() if file != receipt]
-            FileClient(task.participant).upload(task.output, [*others, receipt])
-            receipt.unlink()
-            receipt.with_name(contract.UPDATE_FILE).unlink(missing_ok=True)
+        if not file_status.exists(receipt):
+            return
+        output = task.output
+        if task.role is Role.TRAIN:
+            output = finished_update.locate_output(task, Receipt.from_json(receipt.read_text()))
+        sent = receipt.with_name(finished_update.SENT_RECEIPT)
+        others = [file for file in receipt.parent.iterdir() if file not in (receipt, sent)]
+        try:
+            FileClient(task.participant).upload(output, [*others, receipt])
+        except DataError:
+            publication.remove(receipt.parent)  # or the next pod would send it again
+            raise
+        receipt.replace(sent)
+        receipt.with_name(contract.UPDATE_FILE).unlink(missing_ok=True)
 
 
 def discard_earlier(task: ParticipantTask) -> None:
@@ -79,13 +91,14 @@ def _prepare(task: ParticipantTask, home: Path, held: ExitStack) -> None:
     with _lock(home):
         FileClient(task.participant).wait_for_contact()
         held.callback(_tidy_up, root)  # after the lock has gone, because NFS keeps an open file
-        for other in _use_folder(root, held):
-            # An evicted pod may have left an update that it could not send.
-            if other.stem == training and file_status.exists(other / task.output):
-                publication.make_folder((root / task.output).parent)
-                (other / task.output).rename(root / task.output)
-            _tidy_up(other, keeps_update=other.stem != training or task.role is not Role.TRAIN)
+        unused = _use_folder(root, held)
+        for other in unused:
+            _tidy_up(other)
+        finished_update.record_inputs(root)
         pull(task)
+        for other in unused:
+            if other.stem == training and _is_settled(finished_update.find_note(other), task):
+                publication.remove(other)
         if os.environ.get(contract.COPY_BASE_ENV):
             digest = task.base or _read_base_digest(task, root)
             base = home / "bases" / (digest[-16:] if digest else training)
@@ -112,9 +125,16 @@ def _pull_base(client: FileClient, folder: Path, digest: str | None) -> None:
         client.download(contract.SERVED_BASE, folder, sync=True)
 
 
-def _tidy_up(root: Path, *, keeps_update: bool = True) -> None:
-    """Remove a pod's copy. An update that the hub lacks may stay for the task's next pod."""
-    stays = keeps_update and any(root.glob(f"updates/*/*/[0-9]*/{contract.UPDATE_FILE}"))
+def _is_settled(note: finished_update.Note | None, task: ParticipantTask) -> bool:
+    """Whether an earlier pod's update is of no more use, now that `task` has been pulled."""
+    if note is None or note.participant != task.participant:
+        return False
+    return note.round <= task.round and task.role.traits.runs_script
+
+
+def _tidy_up(root: Path) -> None:
+    """Remove a pod's copy. A finished update, or its receipt, stays for the task's next pod."""
+    stays = finished_update.find_receipt(root) is not None
     try:
         publication.remove(root / contract.GLOBAL_FOLDER if stays else root)
     except OSError as error:

@@ -65,20 +65,34 @@ class ServedFiles:
 
     def find_task(self, participant: str, output: str) -> ParticipantTask | None:
         """The participant's task with this output, unless the operator has withdrawn that, or has
-        yet to tell this hub about it."""
-        for task_id in json.loads(self.open_tasks.read_bytes()):
-            role, number, name, attempt = contract.parse_task_id(task_id)
-            if (name, contract.output_folder(role, name, number, attempt)) == (participant, output):
+        yet to tell this hub about it. Raises UploadRefused if its update has been rejected."""
+        digits = re.search(r"[1-9][0-9]{0,8}$", output)
+        attempt = int(digits[0]) if digits else 0
+        for (role, number), attempts in self._list_open(participant).items():
+            if contract.output_folder(role, participant, number, attempt) != output:
+                continue
+            if role is Role.TRAIN and attempt < attempts.start:
+                raise UploadRefused("UpdateRejected", f"the round has rejected attempt {attempt}")
+            if attempt in attempts:
                 return ParticipantTask(
                     role=role,
                     training="",
                     uid=self.uid,
                     round=number,
-                    participant=name,
+                    participant=participant,
                     attempt=attempt,
                     output=output,
                 )
         return None
+
+    def _list_open(self, participant: str) -> dict[tuple[Role, int], range]:
+        """For each role and round, the attempts whose output the operator accepts."""
+        listed = defaultdict(list)
+        for task_id in json.loads(self.open_tasks.read_bytes()):
+            role, number, name, attempt = contract.parse_task_id(task_id)
+            if name == participant:
+                listed[role, number].append(attempt)
+        return {task: range(min(some), max(some) + 1) for task, some in listed.items()}
 
     def receive(self, task: ParticipantTask, name: str, size: int, blocks: Iterable[bytes]) -> None:
         """Store a file of a task's output. The receipt comes last, and publishes the output.
@@ -88,7 +102,11 @@ class ServedFiles:
         with self.locks[task.participant]:
             if publication.read_receipt(self.root / task.output, receipt) is not None:
                 return
-            # Only a task's latest attempt counts, and some failures are retried without limit.
+            attempts = self._list_open(task.participant).get((task.role, task.round), ())
+            later = (self._locate(task, one) for one in attempts if one > task.attempt)
+            if any(file_status.exists(folder) for folders in later for folder in folders):
+                raise UploadRefused("UpdateReplaced", "a later attempt has made its own update")
+            # Only a task's latest output counts, and some failures are retried without limit.
             for attempt in range(1, task.attempt):
                 for folder in self._locate(task, attempt):
                     publication.remove(folder)
