@@ -8,7 +8,7 @@ import pytest
 
 from benchmarks.harness.sealed_federation import SealedFederation, updates
 from fedtrain import contract
-from fedtrain.aggregation.sharding.peers import MergedPublication
+from fedtrain.aggregation.sharding.merge import MergedPublication
 from fedtrain.errors import ContractError, DataError, TryAgain
 from fedtrain.export import export
 from fedtrain.files.publication import Publication

@@ -30,7 +30,7 @@ from fedoperator.resources import (
     gangs,
     network_policies,
     pod_env,
-    pod_status,
+    refusals,
     shared_objects,
 )
 from fedoperator.resources.metadata import Object, format_time, is_owned
@@ -324,7 +324,7 @@ class Committer:
                 "reason": error.reason,
             }
             log.warning("failed to create object", extra={**extra, "error": str(error)})
-            return pod_status.explain_refusal(document, error.reason, str(error))
+            return refusals.explain_refusal(document, error.reason, str(error))
         if created:
             self._log_write("create", meta["namespace"], meta["name"], kind=document["kind"])
         return created

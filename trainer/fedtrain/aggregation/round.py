@@ -19,8 +19,8 @@ from fedtrain.aggregation.lora import svd
 from fedtrain.aggregation.lora.factors import Factors, ProductPass, ResidualPass
 from fedtrain.aggregation.manifest_builder import RoundResult, build_manifest
 from fedtrain.aggregation.reduce import weighting
+from fedtrain.aggregation.reduce.frozen import copy_frozen
 from fedtrain.aggregation.reduce.norms import MeasurePass
-from fedtrain.aggregation.reduce.passes import copy_frozen
 from fedtrain.aggregation.reduce.report_builder import ReportBuilder
 from fedtrain.aggregation.reduce.step_encoder import REMAINDER, PatchFile
 from fedtrain.aggregation.reduce.stream import ReducePass, ServerStep

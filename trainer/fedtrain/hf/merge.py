@@ -54,12 +54,12 @@ from fedtrain.files.tensorfile import read_text
 from fedtrain.hf import base_tokenizer
 from fedtrain.hf.merge_blocks import BlockMerger
 from fedtrain.hf.merge_method import (
-    choose_conversions,
     choose_method,
     read_quantization,
     read_trained_config,
 )
 from fedtrain.hf.merge_plan import MergePlan, find_different
+from fedtrain.hf.tensor_names import choose_conversions
 from fedtrain.models.frozen_parameters import find_base_parameters, take_fingerprint
 
 _PREFIX = "base_model.model."

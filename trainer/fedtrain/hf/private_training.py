@@ -16,9 +16,9 @@ from transformers import Trainer, TrainerState
 
 from fedtrain import compat
 from fedtrain.errors import ContractError
+from fedtrain.hf.lr_schedule import seek
 from fedtrain.hf.private_checks import check_trainer
 from fedtrain.hf.private_log import ScratchLog
-from fedtrain.hf.round_optimizer import seek
 from fedtrain.log import log
 from fedtrain.participant.round import Round
 from fedtrain.privacy.dpsgd.record_gradients import take_gradients

@@ -5,14 +5,11 @@ object. If the Trainer has built it, the Trainer builds a second one to copy the
 parameter groups and subclasses behave as they do when the arguments are set from the start.
 """
 
-import warnings
 from typing import Any
 
-from torch.optim.lr_scheduler import LambdaLR
 from transformers import Trainer
 
 from fedtrain.checkpoint.optimizer_tensors import get_hyperparameters
-from fedtrain.errors import ContractError
 
 Groups = list[dict[str, Any]]
 
@@ -153,17 +150,3 @@ class OptimizerSettings:
 
     def _read_arguments(self) -> dict[str, Any]:
         return {name: getattr(self._trainer.args, name, None) for name in OPTIMIZER_ARGUMENTS}
-
-
-def seek(scheduler: Any, step: int) -> None:
-    """Set a learning rate schedule to its state after `step` steps, forwards or backwards."""
-    if not isinstance(scheduler, LambdaLR):
-        raise ContractError(
-            "BadSchedule",
-            f"{type(scheduler).__name__} does not work in a federation: the learning rate must "
-            "depend on the step alone; use another lr_scheduler_type, or a LambdaLR",
-        )
-    scheduler.last_epoch = step - 1
-    with warnings.catch_warnings():  # torch warns if the optimizer has not made a step yet
-        warnings.simplefilter("ignore", UserWarning)
-        scheduler.step()  # the scheduler sets the learning rates, which a reset may have changed

@@ -25,6 +25,7 @@ from fedoperator.resources import (
     containers,
     placement,
     pod_status,
+    refusals,
     volume_conflicts,
 )
 from fedoperator.resources.pod_settings import PodSettings, build_template
@@ -216,7 +217,7 @@ def _create(server: KubeClient, pod: Document) -> None:
     try:
         server.post(server.core_path("pods"), pod)
     except ApiError as error:
-        raise ApiError(pod_status.add_user_remedy(str(error)), error.status) from error
+        raise ApiError(refusals.add_user_remedy(str(error)), error.status) from error
 
 
 def _wait_until_running(server: KubeClient, name: str, timeout: float) -> None:

@@ -17,11 +17,8 @@ from pathlib import Path
 from typing import Self
 
 from fedtrain.aggregation.shard_report import PassReport
-from fedtrain.aggregation.sharding.peers import (
-    AlreadyPublished,
-    MergedPublication,
-    UnpublishedFolder,
-)
+from fedtrain.aggregation.sharding.merge import MergedPublication
+from fedtrain.aggregation.sharding.peers import AlreadyPublished, UnpublishedFolder
 from fedtrain.common import atomic, backoff, file_status
 from fedtrain.common.job_log import log
 from fedtrain.contract import (

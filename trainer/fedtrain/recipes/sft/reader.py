@@ -1,4 +1,4 @@
-"""Makes a conversation or a text of a record's values."""
+"""Turns the values of a record into a conversation, or into plain text."""
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace

@@ -17,6 +17,6 @@ Then open the modules for your question:
   `lean_layers`.
 - How does a private step keep records apart? `private_passes`, `private_gpu`, `groups`,
   `batch_invariance`, `architectures`.
-- What does the data's owner see? `private_data`, `own_records`.
+- What does the data's owner see? `private_data`, `preview`.
 - What is published with the model? `model_files`.
 """

@@ -1,7 +1,8 @@
-"""Decides which private training tasks may run side by side, although each sees only its copy.
+"""Decides which private training tasks may run side by side without exceeding the site's limit.
 
-Tasks of one part take turns. A task of another part finds the running rounds in its copy as if they
-were complete, and so leaves room for them under the limit.
+Each task charges its own copy of the ledger, so it cannot see what the others spend meanwhile.
+Tasks that charge the same part of the ledger therefore take turns. For any other task, the agent
+first enters the running rounds into its copy at their full cost, so that it leaves room for them.
 """
 
 from collections.abc import Mapping
