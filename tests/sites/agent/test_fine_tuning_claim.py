@@ -44,7 +44,7 @@ def test_a_recipe_waits_for_a_claim(tmp_path):
 
 
 @pytest.mark.parametrize(("task", "trainer"), [(TASK, RECIPE), (FINE_TUNING, {})])
-def test_neither_a_recipes_round_nor_a_scripts_fine_tuning_needs_a_scratch_claim(tmp_path, task, trainer):
+def test_a_recipes_round_and_a_scripts_fine_tuning_need_no_scratch_claim(tmp_path, task, trainer):
     assert list_unmet(tmp_path, an_offer(task, **trainer), DATA) == []
 
 
