@@ -49,7 +49,8 @@ def place(training, nodes):
 
 
 def finish(name, rounds=2):
-    """The last digest of a served training that has used both nodes, and one attempt at a time."""
+    """The last digest of a served training that has used both nodes, and has trained each round
+    only once."""
     seen = {}
 
     def has_succeeded():
@@ -67,7 +68,7 @@ def finish(name, rounds=2):
         assert not {f"{name}-exchange", "base"} & set(claims.list_mounted(pod["spec"]))
     records = [e2e.record_of(name, number)["status"] for number in range(1, rounds + 1)]
     for task in (task for record in records for task in record["participants"]):
-        assert (task["state"], task["attempt"]) == ("Accepted", 1), task
+        assert (task["state"], task.get("trainedIn", task["attempt"])) == ("Accepted", 1), task
     return records[-1]["globalModel"]["digest"]
 
 
@@ -119,6 +120,20 @@ def test_participants_on_different_nodes_outlast_their_hub(disks, expected, pods
     stack.apply(place(training, disks.nodes))
     lose_hub_at_the_gate(name := training["metadata"]["name"], members=3)
     assert finish(name) == expected
+
+
+def test_the_next_pod_sends_the_update_of_a_deleted_one(disks, expected):
+    training = a_training("deleted", disks, script="gated")
+    for one in training["spec"]["participants"]:
+        one["scratch"] = {"claimName": f"scratch-{one['name']}"}
+        e2e.create_claim(one["scratch"]["claimName"], DISK)
+    stack.apply(place(training, disks.nodes))
+    lose_hub_at_the_gate("deleted", members=3, evicted=1)
+    assert finish("deleted") == expected
+    tasks = e2e.record_of("deleted", 2)["status"]["participants"]
+    assert [(task["attempt"], task["trainedIn"]) for task in tasks if "deletions" in task] == [
+        (2, 1)
+    ]
 
 
 def test_with_secure_aggregation(disks):
