@@ -231,3 +231,13 @@ def test_a_member_keeps_one_update_on_the_volume_whatever_its_attempts_send(hub)
         False,
     ]
     assert os.listdir(hub.root / "updates/north/1") == ["4"]
+
+
+def test_an_earlier_update_is_not_offered_for_ever_to_a_hub_without_its_task(
+    hub, tmp_path, monkeypatch
+):
+    hub.open()
+    connect(hub, monkeypatch)
+    files = write_output(tmp_path / "output", a_task(), 10)
+    with pytest.raises(DataError, match="no open task"):
+        FileClient("north", patience=0.2).upload(a_task().output, files)

@@ -85,6 +85,10 @@ def leave_unsent_update(hub):
     (data := hub.folder / "data/notes").mkdir(parents=True)
     for name in ("a", "b"):
         (data / name).write_text("one\ntwo\n")
+    (linked := hub.folder / "elsewhere").mkdir()
+    (linked / "c").write_text("one\ntwo\n")
+    (data / "linked").symlink_to(linked)
+    (data / "loop").symlink_to(data)
     pod = finish_without_hub(hub, task, scratch, FEDTRAIN_DATA=str(data.parent))
     while "retrying" not in pod.stdout.readline():
         assert pod.poll() is None
@@ -107,7 +111,7 @@ def test_the_next_pods_deliver_a_finished_update_until_the_round_rejects_it(hub)
     task, scratch = leave_unsent_update(hub)
     assert deliver(hub, task) == 1
     assert (hub.root / "updates/north/1/1" / contract.UPDATE_FILE).stat().st_size > 400_000
-    assert deliver(hub, a_task(attempt=3, model=task.model)) == 1
+    assert deliver(hub, a_task(attempt=3, model=task.model, deadline=7200)) == 1
     assert (scratch / "trained").read_text() == "1"
     assert not list(scratch.glob(".copies/**/*.safetensors"))
     assert deliver(hub, a_task(attempt=4, model=task.model), first=2) is None
@@ -131,6 +135,7 @@ CHANGES = {
     "erased record": erase_record,
     "erased file": lambda folder: (folder / "data/notes/a").unlink(),
     "corrected record": lambda folder: (folder / "data/notes/b").write_text("one\nsix\n"),
+    "behind a link": lambda folder: (folder / "elsewhere/c").write_text("one\n"),
     "damaged update": damage_update,
     "other spec": {contract.SPEC_HASH_ENV: "fedcba9876543210"},
     "other parameters": None,

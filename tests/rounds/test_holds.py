@@ -101,6 +101,18 @@ def test_pods_that_keep_being_evicted_become_late_even_if_they_take_turns(names)
     assert [find_state(cluster, name) for name in names] == ["Late"] * len(names)
 
 
+def test_a_pod_that_is_queued_again_after_each_eviction_becomes_late():
+    cluster = meet_quorum()
+    cluster.succeed(cluster.task("east"))
+    while find_state(cluster.settle()) != "Late":
+        assert cluster.participant("south", 1).attempt < 15
+        cluster.mark_queued(south := cluster.task("south"))
+        wait(cluster, 1)
+        cluster.admit(south)
+        cluster.settle().evict(south)
+        wait(cluster, 5)
+
+
 def test_a_lost_hub_moves_the_deadline_but_not_the_start():
     cluster = a_resident_cluster(2, quorum=QUORUM).in_round(1)
     cluster.mark_ready(south := cluster.task("south"))

@@ -32,9 +32,15 @@ class FileClient:
     """A participant's client, with the address and the key in its environment.
 
     Methods raise DataError if the hub refuses a file, and OSError if the pod's own disk fails.
+
+    Args:
+        patience: For how many seconds the hub may say that no task is open for an upload, before
+            that counts as a refusal. A new hub says so until it has heard from the operator.
     """
 
-    def __init__(self, participant: str) -> None:
+    def __init__(self, participant: str, *, patience: float = math.inf) -> None:
+        self._patience = patience
+        self._unwanted_since: float | None = None
         key = bytes.fromhex(os.environ[contract.FILES_KEY_ENV])
         # This requires a certificate and trusts none, so only the key can prove who the hub is.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -115,7 +121,11 @@ class FileClient:
         if response.status in (HTTPStatus.OK, HTTPStatus.NOT_FOUND):
             return response
         why = response.read().decode(errors="replace")
-        if response.status in (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN):
+        is_refused = response.status in (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN)
+        if response.status == HTTPStatus.CONFLICT:
+            self._unwanted_since = self._unwanted_since or time.monotonic()
+            is_refused = time.monotonic() - self._unwanted_since >= self._patience
+        if is_refused:
             raise DataError("FileRefused", f"the hub refuses {path}: {why}")
         raise HTTPException(why or response.reason)
 

@@ -12,6 +12,8 @@ pod may be stopped before the operator has heard from it.
 import hashlib
 import json
 import os
+import stat
+import uuid
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
@@ -60,14 +62,25 @@ def take_over(task: ParticipantTask, root: Path) -> None:
     atomic.replace_file(root / _NOTE_FILE, json.dumps(asdict(note)))
     if publication.read_receipt(root / task.output) is not None:
         return
-    others = {other: find_note(other) for other in root.parent.iterdir() if other != root}
-    same = [(one, other) for other, one in others.items() if one and one.origin == note.origin]
-    for earlier, other in sorted(same, key=lambda pair: pair[0].attempt, reverse=True):
-        receipt = find_receipt(other)
-        if receipt and earlier.attempt <= task.attempt and (text := _deliver(task, receipt)):
+    for earlier, receipt in _list_finished(task, root):
+        if earlier.origin != note.origin:
+            log(f"the task, spec or data files have changed since attempt {earlier.attempt}")
+        elif text := _deliver(task, receipt):
             with publication.Publication(root / task.output) as new:
                 new.commit(text)
             return
+
+
+def _list_finished(task: ParticipantTask, root: Path) -> list[tuple[Note, Path]]:
+    """The notes and receipts of the updates for this round in other copies, the newest first."""
+    found = []
+    for other in root.parent.glob(f"{root.stem}.*"):
+        note, receipt = find_note(other), find_receipt(other)
+        if other == root or note is None or receipt is None or note.attempt > task.attempt:
+            continue
+        if (note.participant, note.round) == (task.participant, task.round):
+            found.append((note, receipt))
+    return sorted(found, key=lambda pair: pair[0].attempt, reverse=True)
 
 
 def find_note(root: Path) -> Note | None:
@@ -92,7 +105,9 @@ def locate_output(task: ParticipantTask, receipt: Receipt) -> str:
 
 
 def _describe(task: ParticipantTask, inputs: str) -> Note:
-    any_attempt = contract.encode_task(replace(task, attempt=1, output=""))
+    # Raising the deadline must not cost an update, but with a roster, all sign the same task.
+    deadline = task.deadline if task.roster else None
+    any_attempt = contract.encode_task(replace(task, attempt=1, output="", deadline=deadline))
     return Note(
         participant=task.participant,
         round=task.round,
@@ -103,22 +118,28 @@ def _describe(task: ParticipantTask, inputs: str) -> Note:
 
 
 def _digest_listing(data: Path) -> str:
-    """A digest of the name, size and time of a file, or of all files in a folder."""
-    files = [parent / name for parent, _, names in data.walk() for name in names]
-    listing = hashlib.sha256()
-    for path in sorted(files) or [data]:
+    """A digest of the name, size and time of a file, or of everything in a folder."""
+    listing, seen, waiting = hashlib.sha256(), set(), [data]
+    while waiting:
+        path = waiting.pop()
         try:
             status = path.stat()
-            facts = [status.st_size, status.st_mtime_ns]
-        except OSError as error:  # such as a link to nothing, which the script cannot read either
-            facts = [error.errno or 0]
+            facts: list[object] = [status.st_size, status.st_mtime_ns]
+            # A link may lead to a folder that we have listed already, such as its own parent.
+            if stat.S_ISDIR(status.st_mode) and (status.st_dev, status.st_ino) not in seen:
+                seen.add((status.st_dev, status.st_ino))
+                waiting += sorted(path.iterdir())
+        except OSError as error:
+            # A script can open files in a folder that cannot be listed, so those may have changed.
+            facts = [uuid.uuid4().hex if os.access(path, os.X_OK) else error.errno]
         listing.update(json.dumps([str(path), facts]).encode())
     return listing.hexdigest()
 
 
 def _deliver(task: ParticipantTask, path: Path) -> str | None:
     """Send the update with the receipt `path`, and return that if the round accepts the update."""
-    client, update = FileClient(task.participant), path.with_name(UPDATE_FILE)
+    client = FileClient(task.participant, patience=contract.FIRST_CONTACT_SECONDS)
+    update = path.with_name(UPDATE_FILE)
     try:
         text = path.read_text()
         receipt = Receipt.from_json(text)

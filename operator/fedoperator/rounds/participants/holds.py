@@ -17,6 +17,10 @@ from fedtrain.contract import Role
 
 HUB_AWAY = "HubAway"
 
+_MOST_HELD_ATTEMPTS = 10
+"""A later attempt is not held by a queue or a lack of room. Every retry may have to wait for those,
+which would renew the clock of a pod that keeps being evicted for ever."""
+
 
 def track(context: Context, rnd: FederatedRound) -> FederatedRound:
     """Stop the clocks of the round's held tasks, and start those of its other open tasks."""
@@ -69,6 +73,8 @@ def _is_held(context: Context, rnd: FederatedRound, role: Role, task: TaskStatus
         # With a deadline, only a round that lacks its quorum waits for a site's download.
         is_awaited = role is Role.TRAIN and rnd.status.quorum_at is None
         return task.reason in DELAYS_START and (is_awaited or not context.spec.quorum.deadline)
+    if task.attempt > _MOST_HELD_ATTEMPTS:
+        return False
     if task.reason in (QUEUED, INADMISSIBLE, AWAITING_TURN):
         return True
     # It takes a while to learn why a pod does not start. A retry does not get that benefit of the
