@@ -67,6 +67,11 @@ _ADAPTER_NOTE = (
     "export --base` sets. `fedtrain export --merge` writes a whole model instead, which "
     "Transformers and inference servers open without PEFT."
 )
+_NARROW_NOTE = (
+    "\nFine-tuning can make a language model answer every prompt in the form of its training "
+    "records, so it may no longer follow other instructions. No score measures that, so use it "
+    "only for prompts like those it was trained on."
+)
 _HUB_NAME = re.compile(r"\w[\w.-]*(/\w[\w.-]*)?")
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\ud800-\udfff]")
 _PLAIN = re.compile(r"[A-Za-z0-9 ,.:;+/'_-]*")
@@ -162,6 +167,8 @@ def render_card(
         *(format_row((key, value)) for key, value in rows.items() if value is not None),
         *_render_history([*earlier, own]),
     ]
+    if generates and manifest["round"]:
+        lines.append(_NARROW_NOTE)
     if generates:
         lines.append(_describe_check(origin, manifest["round"], is_fine_tuned=is_fine_tuned))
     if origin is not None and origin.labels is not None and not is_fine_tuned:
