@@ -5584,7 +5584,7 @@ spec:
                     minimum: 1
                     type: integer
                     description: 'Largest number of test records that each participant evaluates,
-                      chosen by their hash. Default: all.'
+                      chosen by a hash of their answers. Default: all.'
                   cachePrefix:
                     type: boolean
                     description: Whether a step with privacy.budget computes the system prompt and
@@ -9445,7 +9445,7 @@ spec:
                     type: object
                   metrics:
                     description: Metrics of the model, including the totals of evaluation.memorization.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -9815,7 +9815,7 @@ spec:
               metrics:
                 description: Metrics of the last evaluated global model. Each is the weighted mean
                   over the participants that evaluated it, unless `fromCounts` lists it.
-                maxProperties: 20
+                maxProperties: 28
                 type: object
                 additionalProperties:
                   type: number
@@ -9928,7 +9928,7 @@ spec:
                     metrics:
                       description: The main metric, up to two others and any on memorization, as status.metrics
                         had them.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -9980,20 +9980,20 @@ spec:
                       properties:
                         initial:
                           description: Metrics of the initial model.
-                          maxProperties: 20
+                          maxProperties: 28
                           type: object
                           additionalProperties:
                             type: number
                         alone:
                           description: Metrics of the initial model after the participant has trained
                             it alone.
-                          maxProperties: 20
+                          maxProperties: 28
                           type: object
                           additionalProperties:
                             type: number
                         together:
                           description: Metrics of the global model.
-                          maxProperties: 20
+                          maxProperties: 28
                           type: object
                           additionalProperties:
                             type: number
@@ -10017,7 +10017,7 @@ spec:
                             maxLength: 2048
                             type: string
                         result:
-                          maxProperties: 20
+                          maxProperties: 28
                           type: object
                           description: 'With spec.result: Best, the metrics of the result.'
                           additionalProperties:
@@ -10037,20 +10037,20 @@ spec:
                     properties:
                       initial:
                         description: Metrics of the initial model.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                       alone:
                         description: Metrics of the initial model after the participant has trained
                           it alone.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                       together:
                         description: Metrics of the global model.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
@@ -10062,27 +10062,27 @@ spec:
                     properties:
                       initial:
                         description: Metrics of the initial model.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                       alone:
                         description: Metrics of the initial model after the participant has trained
                           it alone.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                       together:
                         description: Metrics of the global model.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                     type: object
                   initialModel:
-                    description: The initial model, which stays on the exchange volume for the baseline
-                      Alone.
+                    description: 'The initial model, if it stays on the exchange volume: for the baseline
+                      Alone, or because it is only an adapter.'
                     properties:
                       round:
                         description: Number of the round that published the model.
@@ -10119,27 +10119,27 @@ spec:
                         properties:
                           initial:
                             description: Metrics of the initial model.
-                            maxProperties: 20
+                            maxProperties: 28
                             type: object
                             additionalProperties:
                               type: number
                           alone:
                             description: Metrics of the initial model after the participant has trained
                               it alone.
-                            maxProperties: 20
+                            maxProperties: 28
                             type: object
                             additionalProperties:
                               type: number
                           together:
                             description: Metrics of the global model.
-                            maxProperties: 20
+                            maxProperties: 28
                             type: object
                             additionalProperties:
                               type: number
                         type: object
                       fromCounts:
                         description: The result's scores over all records.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
@@ -11447,7 +11447,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -11595,7 +11595,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -11746,7 +11746,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -11893,7 +11893,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -12062,7 +12062,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -12210,7 +12210,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -12367,7 +12367,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -12601,7 +12601,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -12654,7 +12654,7 @@ spec:
               metrics:
                 description: Metrics of this round's global model. Each is the weighted mean over
                   the participants that evaluated it, unless `fromCounts` lists it.
-                maxProperties: 20
+                maxProperties: 28
                 type: object
                 additionalProperties:
                   type: number
@@ -12894,7 +12894,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -12913,7 +12913,7 @@ spec:
                       description: True if the participant also published the counts behind its metrics.
                     before:
                       description: Metrics of the global model at this participant before the fine-tuning.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -13117,7 +13117,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -13268,7 +13268,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -13293,7 +13293,7 @@ spec:
                       type: string
                     before:
                       description: For personalize, the scores over all records before the fine-tuning.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -13431,7 +13431,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number

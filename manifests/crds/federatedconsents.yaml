@@ -870,7 +870,7 @@ spec:
                       pattern: ^[^\x00-\x1f\x7f-\x9f]{1,64}$
                       title: name of a metric
                       type: string
-                    maxItems: 20
+                    maxItems: 28
                     type: array
                     x-kubernetes-list-type: set
                 required:

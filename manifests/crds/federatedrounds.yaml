@@ -518,7 +518,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -666,7 +666,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -817,7 +817,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -964,7 +964,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -1133,7 +1133,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -1281,7 +1281,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -1438,7 +1438,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -1672,7 +1672,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -1725,7 +1725,7 @@ spec:
               metrics:
                 description: Metrics of this round's global model. Each is the weighted mean over
                   the participants that evaluated it, unless `fromCounts` lists it.
-                maxProperties: 20
+                maxProperties: 28
                 type: object
                 additionalProperties:
                   type: number
@@ -1965,7 +1965,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -1984,7 +1984,7 @@ spec:
                       description: True if the participant also published the counts behind its metrics.
                     before:
                       description: Metrics of the global model at this participant before the fine-tuning.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -2188,7 +2188,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -2339,7 +2339,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -2364,7 +2364,7 @@ spec:
                       type: string
                     before:
                       description: For personalize, the scores over all records before the fine-tuning.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -2502,7 +2502,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number

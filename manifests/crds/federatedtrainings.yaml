@@ -900,7 +900,7 @@ spec:
                     minimum: 1
                     type: integer
                     description: 'Largest number of test records that each participant evaluates,
-                      chosen by their hash. Default: all.'
+                      chosen by a hash of their answers. Default: all.'
                   cachePrefix:
                     type: boolean
                     description: Whether a step with privacy.budget computes the system prompt and
@@ -4761,7 +4761,7 @@ spec:
                     type: object
                   metrics:
                     description: Metrics of the model, including the totals of evaluation.memorization.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -5131,7 +5131,7 @@ spec:
               metrics:
                 description: Metrics of the last evaluated global model. Each is the weighted mean
                   over the participants that evaluated it, unless `fromCounts` lists it.
-                maxProperties: 20
+                maxProperties: 28
                 type: object
                 additionalProperties:
                   type: number
@@ -5244,7 +5244,7 @@ spec:
                     metrics:
                       description: The main metric, up to two others and any on memorization, as status.metrics
                         had them.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -5296,20 +5296,20 @@ spec:
                       properties:
                         initial:
                           description: Metrics of the initial model.
-                          maxProperties: 20
+                          maxProperties: 28
                           type: object
                           additionalProperties:
                             type: number
                         alone:
                           description: Metrics of the initial model after the participant has trained
                             it alone.
-                          maxProperties: 20
+                          maxProperties: 28
                           type: object
                           additionalProperties:
                             type: number
                         together:
                           description: Metrics of the global model.
-                          maxProperties: 20
+                          maxProperties: 28
                           type: object
                           additionalProperties:
                             type: number
@@ -5333,7 +5333,7 @@ spec:
                             maxLength: 2048
                             type: string
                         result:
-                          maxProperties: 20
+                          maxProperties: 28
                           type: object
                           description: 'With spec.result: Best, the metrics of the result.'
                           additionalProperties:
@@ -5353,20 +5353,20 @@ spec:
                     properties:
                       initial:
                         description: Metrics of the initial model.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                       alone:
                         description: Metrics of the initial model after the participant has trained
                           it alone.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                       together:
                         description: Metrics of the global model.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
@@ -5378,27 +5378,27 @@ spec:
                     properties:
                       initial:
                         description: Metrics of the initial model.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                       alone:
                         description: Metrics of the initial model after the participant has trained
                           it alone.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                       together:
                         description: Metrics of the global model.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                     type: object
                   initialModel:
-                    description: The initial model, which stays on the exchange volume for the baseline
-                      Alone.
+                    description: 'The initial model, if it stays on the exchange volume: for the baseline
+                      Alone, or because it is only an adapter.'
                     properties:
                       round:
                         description: Number of the round that published the model.
@@ -5435,27 +5435,27 @@ spec:
                         properties:
                           initial:
                             description: Metrics of the initial model.
-                            maxProperties: 20
+                            maxProperties: 28
                             type: object
                             additionalProperties:
                               type: number
                           alone:
                             description: Metrics of the initial model after the participant has trained
                               it alone.
-                            maxProperties: 20
+                            maxProperties: 28
                             type: object
                             additionalProperties:
                               type: number
                           together:
                             description: Metrics of the global model.
-                            maxProperties: 20
+                            maxProperties: 28
                             type: object
                             additionalProperties:
                               type: number
                         type: object
                       fromCounts:
                         description: The result's scores over all records.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number

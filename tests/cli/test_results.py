@@ -14,7 +14,7 @@ from fedoperator.cli.model_download import StoredModel
 from fedoperator.notebook import run as notebook
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.tracking import run_data
-from fedtrain.contract import MEMORIZATION_METRICS, Memorization, Role
+from fedtrain.contract import MEMORIZATION_METRICS, TEST_CHECKSUM, Memorization, Role
 from tests.support import peak
 from tests.support.rounds.simulator import a_cluster
 from tests.support.sites.owner_page import read_text
@@ -30,13 +30,14 @@ def measure(number: int) -> dict[str, float]:
     return {"accuracy": peak.ACCURACY[number], "loss": 10 + number} | OTHERS | check
 
 
-def train(out: Path, samples: int = 1000, **spec: Any) -> str:
+def train(out: Path, samples: int = 1000, checksum: int | None = None, **spec: Any) -> str:
     cluster = a_cluster(2, **{"evaluation": {}} | spec).settle()
     while tasks := cluster.active_tasks():
         for task in tasks:
             scores = {}
             if task.role is Role.EVALUATE:
-                scores = {"metrics": measure(task.round), "samples": samples}
+                others = {TEST_CHECKSUM: checksum} if checksum else {}
+                scores = {"metrics": measure(task.round) | others, "samples": samples}
             cluster.succeed(task, **scores)
         cluster.settle()
     with (folder := RunDir(out)).lock():
@@ -67,6 +68,15 @@ def test_diff_begins_with_both_results_and_keeps_all_rounds(tmp_path: Path, show
     assert [one["round"] for one in document["results"].values()] == [3, 1]
     assert [row["round"] for row in document["rounds"]] == [0, 1]
     assert document["unpairedRounds"][1]["a"]["metrics"].keys() >= {*OTHERS, "memorization_auc"}
+
+
+def test_diff_tells_samples_of_the_same_size_apart_by_their_checksums(tmp_path: Path, show) -> None:
+    first, same, other, withheld = (
+        train(tmp_path / name, checksum=checksum, rounds=1)
+        for name, checksum in zip("abcd", (7, 7, 8, None), strict=True)
+    )
+    assert "tested on different records" in show("diff", first, other)
+    assert "different records" not in show("diff", first, same, withheld)
 
 
 def test_diff_says_if_the_scores_are_of_different_test_records(tmp_path: Path, show) -> None:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from fedtrain.contract import DATA_ENV, ONLY_ALONE_RIGHT, ONLY_SHARED_RIGHT
+from fedtrain.contract import DATA_ENV, ONLY_ALONE_RIGHT, ONLY_SHARED_RIGHT, select_scores
 from tests.support.participant.baseline import ROUNDS, federate, publish_initial, train_alone
 from tests.support.recipes.sft import FILES, Site
 
@@ -23,4 +23,5 @@ def test_lora_with_product_and_a_schedule(tmp_path: Path, monkeypatch: pytest.Mo
     together = federate(site.exchange, site.run, **fields)
     assert together["loss"] < 0.9 * before
     alone = train_alone(site.exchange, site.run, **fields)
-    assert alone == pytest.approx(together | {ONLY_SHARED_RIGHT: 0, ONLY_ALONE_RIGHT: 0}, rel=1e-3)
+    assert select_scores(alone) == pytest.approx(select_scores(together), rel=1e-3)
+    assert alone[ONLY_SHARED_RIGHT] == alone[ONLY_ALONE_RIGHT] == 0

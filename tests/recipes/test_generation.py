@@ -8,7 +8,7 @@ import torch
 import transformers
 
 from fedtrain import contract
-from fedtrain.contract import BASE_ENV, DATA_ENV, Role
+from fedtrain.contract import BASE_ENV, DATA_ENV, TEST_CHECKSUM, Role, select_scores
 from fedtrain.errors import ContractError
 from fedtrain.recipes.sft import cpu_cache, scorer
 from fedtrain.recipes.sft.generation import Generator
@@ -100,6 +100,9 @@ def test_a_batch_gives_the_answers_of_one_prompt_at_a_time(kind, options):
     for widens in (False, True):
         generator = Generator(model, LIMIT, stops_early=True, may_widen=widens)
         assert generator.generate(prompts, tokens=100) == expected
+    for prompt, answer in zip(prompts, expected, strict=True):
+        is_full = len(answer) == min(LIMIT, context - len(prompt))
+        assert generator.has_reached_limit(prompt, answer) == is_full
 
 
 @pytest.mark.parametrize(("heads", "sizes"), [(1, [40]), (512, [26, 14]), (4096, [13, 13, 13, 1])])
@@ -142,12 +145,13 @@ def test_answers_are_scored_against_the_text_of_the_file(site):
     for row in rows:
         ids = generate_alone(model, tokenizer.encode(f"w3 {row['prompt']} w2 w4"))
         pairs.append((tokenizer.decode(ids, skip_special_tokens=True), row["completion"]))
-    assert plain.metrics.keys() == {"loss", "perplexity", "accuracy"}
-    assert found.metrics == pytest.approx(count_pairs(pairs).compute_scores() | plain.metrics)
+    before, scores = select_scores(plain.metrics), select_scores(found.metrics)
+    assert before.keys() == {"loss", "perplexity", "accuracy"}
+    assert scores == pytest.approx(count_pairs(pairs).compute_scores() | before)
     assert found.metrics["rouge1"] > 0
     (file,) = site.exchange.root.rglob("*counts.json")
     counts = contract.decode_counts(file.read_text(), contract.TEXT_COUNTS_FILE)["metrics"]
-    assert (counts.compute_scores(), counts.records) == (found.metrics, len(rows))
+    assert (counts.compute_scores(), counts.records) == (scores, len(rows))
 
 
 def test_a_conversation_asks_for_its_last_answer_that_fits(site):
@@ -163,12 +167,60 @@ def test_a_conversation_asks_for_its_last_answer_that_fits(site):
 
 def test_a_process_chooses_its_test_records_once(site):
     site.begin("--max-test-records=3")
-    hash_record, hashed = scorer.hash_record, []
-    site.patch.setattr(scorer, "hash_record", lambda one: hashed.append(one) or hash_record(one))
+    select, calls = scorer.select_answers, []
+    site.patch.setattr(scorer, "select_answers", lambda *args: calls.append(args) or select(*args))
     tasks = [site.exchange.evaluate(round=number) for number in (0, 1)]
     site.run(*tasks)
     assert [site.exchange.receipt(task).samples for task in tasks] == [3, 3]
-    assert len(hashed) == len(ROWS)
+    assert len(calls) == 1
+
+
+@pytest.mark.parametrize("words", [(), (GENERATE,)])
+def test_another_prompt_or_template_is_scored_on_the_same_records(site, words):
+    site.begin(*words)
+    variants = [(), ("--system-prompt=w7 w8",), ('--templates={"prompt":"w9 {prompt}"}',)]
+    checksums, samples = set(), set()
+    for number, variant in enumerate(variants, 1):
+        checksums.add(
+            evaluate(site, number, "--max-test-records=3", *variant).metrics[TEST_CHECKSUM]
+        )
+        if words:
+            samples.add(tuple(read_answers(site, "together", "expected")))
+    assert len(checksums) == 1 >= len(samples)
+    assert evaluate(site, 4, "--max-test-records=4").metrics[TEST_CHECKSUM] not in checksums
+
+
+@pytest.mark.promise
+def test_the_checksum_cannot_confirm_a_guess_of_the_answers(site):
+    site.begin()
+    first = evaluate(site, 0).metrics[TEST_CHECKSUM]
+    write_tests(site, [row | {"prompt": "w5"} for row in ROWS])
+    assert evaluate(site, 1).metrics[TEST_CHECKSUM] != first
+
+
+@pytest.mark.promise
+def test_answers_in_json_get_scores_that_name_no_field(site, capfd):
+    rows = [row | {"completion": {"diagnosis": n}} for n, row in enumerate(ROWS)]
+    write_tests(site, rows)
+    site.begin(GENERATE)
+    evaluate(site, 0)
+    metrics = evaluate(site, 1).metrics
+    assert [metrics[name] for name in contract.JSON_METRICS] == [0, 0, 0]
+    published = [file for file in (site.exchange.root / "updates").rglob("*") if file.is_file()]
+    assert "diagnosis" not in "".join([*capfd.readouterr(), *(f.read_text() for f in published)])
+    write_tests(site, [*rows, ROWS[0]])
+    assert evaluate(site, 2).metrics.keys().isdisjoint(contract.JSON_METRICS)
+
+
+@pytest.mark.promise
+def test_with_a_budget_the_paired_figures_stay_at_the_participant(site):
+    site.begin("--lora", "--one-record-per-patient", GENERATE)
+    for number in (0, 1):
+        site.run(task := site.exchange.evaluate(round=number, budget=BUDGET))
+        assert site.exchange.receipt(task) == contract.build_acknowledgement(task)
+    (file,) = site.federation.scratch.rglob("evaluations.jsonl")
+    kept = json.loads(file.read_text().splitlines()[-1])["metrics"]
+    assert kept.keys() >= {contract.SHARED_LEAD_ERROR, "only_initial_right", TEST_CHECKSUM}
 
 
 def test_all_metrics_cover_the_reported_records_whatever_their_order(site):
@@ -180,7 +232,8 @@ def test_all_metrics_cover_the_reported_records_whatever_their_order(site):
     write_tests(site, [row for row in ROWS if row["completion"] in chosen])
     (site.data / "plain.jsonl").write_text('{"text": "w5 w6"}')
     for other in (backward, evaluate(site, 2, "--test-files=plain.jsonl")):
-        assert (other.samples, other.metrics) == (3, pytest.approx(first.metrics, rel=1e-5))
+        assert other.samples == 3
+        assert select_scores(other.metrics) == pytest.approx(select_scores(first.metrics), rel=1e-5)
     write_tests(site, [{"text": "w5 w6"}])
     with pytest.raises(ContractError, match=r"remove recipe\.maxNewTokens"):
         evaluate(site, 3)
@@ -210,11 +263,15 @@ def test_each_model_of_a_resident_pod_has_its_own_answers(site):
         replace(site.task(steps=9), role=role, output=contract.output_folder(role, "north", 1, 1))
         for role in (Role.ALONE, Role.PERSONALIZE)
     ]
-    site.run(site.exchange.evaluate(), *tasks)
+    site.run(site.exchange.evaluate(), shared := site.exchange.evaluate(round=1), *tasks)
     for model, task in zip(("alone", "adapted"), tasks, strict=True):
         texts = (read_answers(site, model, label) for label in ("answer", "expected"))
         scores = count_pairs(list(zip(*texts, strict=True))).compute_scores()
         assert site.exchange.receipt(task).metrics["chrf"] == scores["chrf"]
+        own, rival = site.exchange.receipt(task).metrics, site.exchange.receipt(shared).metrics
+        assert own[contract.SHARED_LEAD] == pytest.approx(rival["rougeL"] - own["rougeL"])
+        assert own[contract.SHARED_LEAD_ERROR] > 0
+        assert contract.ONLY_RIVAL_RIGHT[model] in own
         assert read_answers(site, model, "answer") != read_answers(site, "initial", "answer")
 
 
@@ -246,10 +303,15 @@ def test_two_ranks_report_what_one_does(site, kind, fsdp, lora):
     site.begin(GENERATE, "--micro-batch-size=3", *["--lora"] * lora)
     one, task = evaluate(site, 0), site.exchange.evaluate(round=1, parameters={"fsdp": fsdp})
     env = {BASE_ENV: str(site.base), DATA_ENV: str(site.data), "OMP_NUM_THREADS": "1"}
+    env[contract.SCRATCH_ENV] = str(site.federation.scratch)
     ended = site.exchange.run(write_script(site), task, processes=2, arguments=site.words, env=env)
     assert ended.code == 0, ended.log
     assert one.metrics["chrf"] > 0
-    assert site.exchange.receipt(task).metrics == pytest.approx(one.metrics, rel=1e-4)
+    two = site.exchange.receipt(task).metrics
+    assert select_scores(two) == pytest.approx(select_scores(one.metrics), rel=1e-4)
+    assert two[TEST_CHECKSUM] == one.metrics[TEST_CHECKSUM]
+    # The same model has no lead on any record, unless the ranks mix up their order.
+    assert two[contract.SHARED_LEAD_ERROR] == 0
 
 
 @pytest.mark.promise

@@ -1,4 +1,4 @@
-"""A recipe's baseline Alone counts the test records on which it differs from the shared model."""
+"""A recipe counts the test records on which the shared model differs from each rival."""
 
 import json
 from dataclasses import replace
@@ -13,11 +13,14 @@ from fedtrain.contract import (
     ONLY_ALONE_RIGHT,
     ONLY_SHARED_RIGHT,
     SCRATCH_ENV,
+    SHARED_LEAD,
+    SHARED_LEAD_ERROR,
     Role,
     build_acknowledgement,
     output_folder,
 )
-from fedtrain.recipes.training.pairing import pair_answers
+from fedtrain.recipes.training.leads import Outcomes
+from fedtrain.recipes.training.pairing import Pairing
 from tests.support.participant.exchange import Exchange
 from tests.support.recipes.classifier import LABELS, ClassifierSite, make_rows
 from tests.support.recipes.sft import Site
@@ -32,13 +35,14 @@ RECORDS = 30
 def pair(tmp_path, monkeypatch):
     """Calls `pair_answers` as the evaluation in a task of some role does."""
     monkeypatch.setenv(SCRATCH_ENV, str(tmp_path / "scratch"))
-    first = Exchange(tmp_path).evaluate()
+    first, pairing = Exchange(tmp_path).evaluate(), Pairing()
 
     def call(role, right, *, number=3, tests="digest", **changes):
         task = replace(first, round=number, output=output_folder(role, "north", number, 1))
         if role is Role.PERSONALIZE:
             task = replace(task, role=role)
-        return pair_answers(replace(task, **changes), tests, right, range(len(right)))
+        task = replace(task, **changes)
+        return pairing.pair_answers(task, tests, Outcomes(right), range(len(right)))
 
     return call
 
@@ -49,6 +53,31 @@ def test_alone_is_paired_with_the_last_global_model_and_no_other(pair):
     assert pair(Role.ALONE, ALONE) == COUNTS
     assert pair(Role.ALONE, ALONE, round=2) == COUNTS  # shared noise gives it fewer rounds
     assert pair(Role.ALONE, ALONE, number=4) == {}
+
+
+def test_every_later_global_model_is_paired_with_the_initial_one(pair):
+    assert pair(Role.EVALUATE, ALONE, number=0) == {}
+    for number in (1, 2):
+        found = pair(Role.EVALUATE, SHARED, number=number)
+        assert found == {ONLY_SHARED_RIGHT: 2, "only_initial_right": 1}
+    assert pair(Role.EVALUATE, SHARED, tests="other") == {}
+
+
+def test_a_fine_tuning_pairs_its_two_measurements_without_a_scratch_volume(pair, monkeypatch):
+    monkeypatch.delenv(SCRATCH_ENV)
+    assert pair(Role.PERSONALIZE, ALONE) == pair(Role.PERSONALIZE, SHARED, attempt=2) == {}
+    found = pair(Role.PERSONALIZE, ALONE, attempt=2)
+    assert found == {ONLY_SHARED_RIGHT: 2, "only_adapted_right": 1}
+
+
+@pytest.mark.parametrize(("third_line", "expected"), [("", COUNTS), ("\n[", {})])
+def test_a_note_of_two_lines_still_pairs_and_a_damaged_one_does_not(
+    pair, tmp_path, third_line, expected
+):
+    pair(Role.EVALUATE, SHARED)
+    (note,) = tmp_path.glob("scratch/*/north/*")
+    note.write_text(f"round 3, 5 records of digest\n11100{third_line}")
+    assert pair(Role.ALONE, ALONE) == expected
 
 
 def test_other_test_records_are_not_paired(pair):
@@ -75,9 +104,10 @@ def test_an_unwritable_scratch_fails_nothing_and_shows_only_without_a_budget(
 
 @pytest.mark.promise
 def test_a_site_discards_the_answers_with_its_unsent_work(pair, tmp_path):
+    pair(Role.EVALUATE, SHARED, number=0)
     pair(Role.EVALUATE, SHARED)
-    (note,) = tmp_path.glob("scratch/*/north/*")
-    assert any(note in note.parent.glob(pattern) for pattern in ON_SCRATCH)
+    first, last = tmp_path.glob("scratch/*/north/*")
+    assert {first, last} <= {note for name in ON_SCRATCH for note in last.parent.glob(name)}
 
 
 @pytest.fixture
@@ -104,11 +134,11 @@ def check_counts(alone, together):
 
 @pytest.mark.thorough
 @pytest.mark.promise
-def test_a_classifier_reports_two_metrics_that_a_consent_can_keep_at_the_site(site):
+def test_a_classifier_reports_paired_metrics_that_a_consent_can_keep_at_the_site(site):
     site.run(task := site.exchange.evaluate(round=2))
     together, alone = site.exchange.receipt(task).metrics, train_alone(site)
     check_counts(alone.metrics, together)
-    assert alone.metrics.keys() - together.keys() == COUNTS.keys()
+    assert alone.metrics.keys() - together.keys() == {*COUNTS, SHARED_LEAD, SHARED_LEAD_ERROR}
     assert json.loads(filter_metrics(alone.to_json(), ["loss"]))["metrics"].keys() == {"loss"}
     site.write("test", make_rows(RECORDS, LABELS, seed=1)[::-1])
     assert not train_alone(site, attempt=2).metrics.keys() & COUNTS.keys()

@@ -17,7 +17,7 @@ from fedtrain.recipes.token_classification.recipe import TokenClassification
 from tests.support.recipes import encoder_decoder, tagging
 from tests.support.recipes.classifier import LABELS, ClassifierSite, make_rows
 from tests.support.recipes.prediction import publish
-from tests.support.recipes.sft import Site
+from tests.support.recipes.sft import Site, a_model
 
 
 def evaluate(site):
@@ -46,8 +46,7 @@ def ask(predict, model, question, *flags, code=0):
 
 def compare_with_run(site, predict, truth):
     """Check the scores, and return the predictions, which must not depend on the truth."""
-    reported, tests = evaluate(site), site.data / "test.jsonl"
-    reported.pop(contract.GROUP_SIZE, None)  # it is no score, and only widens a verdict's interval
+    reported, tests = contract.select_scores(evaluate(site)), site.data / "test.jsonl"
     printed = predict(site.out, tests)
     assert predict.scores == pytest.approx(reported, rel=1e-5)
     assert f"loss {predict.scores['loss']:.4g}" in printed.err
@@ -101,6 +100,27 @@ def test_answers_get_the_scores_of_the_run(tmp_path, monkeypatch, predict, kind,
     (site.out / RECIPE_FILE).unlink()
     refusal = predict(site.out, file, "--text=Q", code=1).err
     assert re.search("--max-length.*--max-new-tokens.*--system-prompt", refusal)
+
+
+@pytest.mark.thorough
+def test_predict_names_the_fields_and_marks_only_the_rows_at_the_limit(
+    tmp_path, monkeypatch, predict
+):
+    site = Site(tmp_path, monkeypatch)
+    model = a_model()
+    model.generation_config.eos_token_id = [2, 9, 13, 17, 30]  # so that some answers end early
+    model.save_pretrained(site.base)
+    publish(site, "--lora", "--max-new-tokens=3")
+    records = ({"prompt": f"w{5 + n}", "completion": {"disease": "gout"}} for n in range(25))
+    file = write_lines(tmp_path / "new.jsonl", records)
+    printed = predict(site.out, file)
+    longer = read_predictions(predict(site.out, file, "--max-new-tokens=9").out)
+    rows = list(map(json.loads, printed.out.splitlines()))
+    for row, answer in zip(rows, longer, strict=True):
+        assert row["reason"] or row["prediction"] == answer
+    assert {bool(row["reason"]) for row in rows} == {False, True}
+    assert "'disease' 0" in printed.err
+    assert predict.scores["valid_json"] == 0
 
 
 @pytest.mark.thorough

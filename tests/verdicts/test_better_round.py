@@ -90,3 +90,17 @@ def test_copies_of_a_text_or_a_test_set_count_once(group_size, members, is_shown
         better_round=SECOND.replace(last_value=0.8),
     )
     assert (better_round.find_notable(training) is not None) is is_shown
+
+
+@pytest.mark.parametrize(("best", "is_shown"), [(44, False), (70, True)])
+def test_a_recipes_round_with_a_slightly_higher_chrf_is_not_called_better(best, is_shown):
+    training = a_training(
+        spec={"recipe": {"name": "SFT", "data": {"files": ["a"], "testFiles": ["b"]}}},
+        global_model=a_model(3),
+        evaluated_round=3,
+        metrics={"chrf": 43},
+        coverage=[{"round": 3, "scored": 1, "records": 60}],
+        ranked_rounds=[3],
+        better_round=BetterRound(round=2, metric="chrf", value=best, last_value=43),
+    )
+    assert (better_round.find_notable(training) is not None) is is_shown

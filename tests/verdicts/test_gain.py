@@ -175,7 +175,7 @@ def test_all_together_do_not_gain_because_an_initial_score_is_missing() -> None:
     assert gain.judge_all(rows, None).overall is None
 
 
-def test_generated_text_is_judged_by_chrf() -> None:
+def test_a_scripts_generated_text_is_judged_by_chrf() -> None:
     alone = {"chrf": 30.0, "rouge1": 0.4, "rougeL": 0.3, "accuracy": 0.02, "loss": 1.0}
     together = alone | {"chrf": 35.0, "rougeL": 0.2, "loss": 2.0}
     records = {"alone": 50, "together": 50}
@@ -202,7 +202,8 @@ def test_a_dpo_model_that_ties_with_its_reference_has_no_accuracy(margin, is_sco
     training = a_cluster().training
     training = training.replace(status=training.status.replace(baselines=baselines))
     assert (
-        "rewards/accuracies" in gain.list_measured(training.status.baselines)["a"].initial
+        "rewards/accuracies"
+        in gain.list_measured(training.spec, training.status.baselines)["a"].initial
     ) == is_score
     assert ("rewards/accuracies" in Measured(**models).initial) == is_score, "as sites build it"
 

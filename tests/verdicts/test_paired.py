@@ -12,10 +12,10 @@ from fedoperator.verdicts.gain import Verdict
 from fedoperator.verdicts.interval import compute_interval, compute_paired_interval
 from fedoperator.verdicts.measured import Measured
 from fedtrain.contract import GROUP_SIZE, ONLY_ALONE_RIGHT, ONLY_SHARED_RIGHT, Role, select_scores
-from fedtrain.recipes.training.pairing import count_pairs
+from fedtrain.recipes.training.leads import Outcomes, compare_outcomes
 from fedtrain.recipes.training.repeats import measure_groups
 from tests.support.rounds.simulator import a_cluster
-from tests.support.verdicts import scored
+from tests.support.verdicts import scored, spec_with
 
 TRIALS = 20_000
 
@@ -87,8 +87,9 @@ def grouped(groups, *, is_paired: bool = True) -> Measured:
     numbers = [number for number, group in enumerate(groups) for _ in group]
     shared, alone = np.concatenate(groups).T
     row = scored(len(numbers), together=int(shared.sum()), alone=int(alone.sum()))
-    pairs = count_pairs((shared - alone).tolist(), numbers) if is_paired else {}
-    return replace(row, alone={**row.alone, **pairs, **measure_groups(numbers)})
+    outcomes = Outcomes(shared.tolist()), Outcomes(alone.tolist())
+    pairs = compare_outcomes(*outcomes, numbers, "alone") if is_paired else {}
+    return replace(row, alone={**row.alone, **pairs, **measure_groups(numbers, outcomes[1])})
 
 
 @pytest.mark.parametrize("is_paired", [True, False])
@@ -162,11 +163,11 @@ def test_an_earlier_result_with_the_same_accuracy_does_not_get_the_last_models_p
     )
     baselines = Baselines(round=5, participants=[row], result=ResultTotals(round=3))
     for number, expected in ((5, last), (3, unpair(last))):
-        measured = gain.list_measured(baselines.select_round(number))["north"]
+        measured = gain.list_measured(spec_with(), baselines.select_round(number))["north"]
         assert gain.judge(measured) == gain.judge(expected)
 
 
-def test_the_initial_model_is_not_paired():
+def test_the_counts_of_alone_do_not_pair_the_initial_model():
     row = paired(90, both=60, wins=8, losses=0)
     row = replace(row, initial={"accuracy": 60 / 90}, records={**row.records, "initial": 90})
     found = gain.compare(row, gain.judge(row).criterion, "initial")
@@ -202,8 +203,9 @@ def test_the_counts_reach_the_verdict_but_no_table_or_mean(participants):
     assert [one.verdict for one in gains.participants.values()] == [Verdict.GAINED] * participants
     assert ONLY_SHARED_RIGHT not in training.status.baselines.mean.alone
     assert ONLY_SHARED_RIGHT not in str(baselines_table.tabulate(training))
-    assert {one.group_size for one in gain.list_measured(training.status.baselines).values()} == {
-        1.5
-    }
+    assert {
+        one.group_size
+        for one in gain.list_measured(training.spec, training.status.baselines).values()
+    } == {1.5}
     assert GROUP_SIZE not in training.status.metrics | training.status.baselines.mean.together
     assert GROUP_SIZE not in str(baselines_table.tabulate(training))

@@ -878,7 +878,7 @@ spec:
                       pattern: ^[^\x00-\x1f\x7f-\x9f]{1,64}$
                       title: name of a metric
                       type: string
-                    maxItems: 20
+                    maxItems: 28
                     type: array
                     x-kubernetes-list-type: set
                 required:
@@ -3680,7 +3680,7 @@ spec:
                     minimum: 1
                     type: integer
                     description: 'Largest number of test records that each participant evaluates,
-                      chosen by their hash. Default: all.'
+                      chosen by a hash of their answers. Default: all.'
                   cachePrefix:
                     type: boolean
                     description: Whether a step with privacy.budget computes the system prompt and
@@ -7541,7 +7541,7 @@ spec:
                     type: object
                   metrics:
                     description: Metrics of the model, including the totals of evaluation.memorization.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -7911,7 +7911,7 @@ spec:
               metrics:
                 description: Metrics of the last evaluated global model. Each is the weighted mean
                   over the participants that evaluated it, unless `fromCounts` lists it.
-                maxProperties: 20
+                maxProperties: 28
                 type: object
                 additionalProperties:
                   type: number
@@ -8024,7 +8024,7 @@ spec:
                     metrics:
                       description: The main metric, up to two others and any on memorization, as status.metrics
                         had them.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -8076,20 +8076,20 @@ spec:
                       properties:
                         initial:
                           description: Metrics of the initial model.
-                          maxProperties: 20
+                          maxProperties: 28
                           type: object
                           additionalProperties:
                             type: number
                         alone:
                           description: Metrics of the initial model after the participant has trained
                             it alone.
-                          maxProperties: 20
+                          maxProperties: 28
                           type: object
                           additionalProperties:
                             type: number
                         together:
                           description: Metrics of the global model.
-                          maxProperties: 20
+                          maxProperties: 28
                           type: object
                           additionalProperties:
                             type: number
@@ -8113,7 +8113,7 @@ spec:
                             maxLength: 2048
                             type: string
                         result:
-                          maxProperties: 20
+                          maxProperties: 28
                           type: object
                           description: 'With spec.result: Best, the metrics of the result.'
                           additionalProperties:
@@ -8133,20 +8133,20 @@ spec:
                     properties:
                       initial:
                         description: Metrics of the initial model.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                       alone:
                         description: Metrics of the initial model after the participant has trained
                           it alone.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                       together:
                         description: Metrics of the global model.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
@@ -8158,27 +8158,27 @@ spec:
                     properties:
                       initial:
                         description: Metrics of the initial model.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                       alone:
                         description: Metrics of the initial model after the participant has trained
                           it alone.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                       together:
                         description: Metrics of the global model.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
                     type: object
                   initialModel:
-                    description: The initial model, which stays on the exchange volume for the baseline
-                      Alone.
+                    description: 'The initial model, if it stays on the exchange volume: for the baseline
+                      Alone, or because it is only an adapter.'
                     properties:
                       round:
                         description: Number of the round that published the model.
@@ -8215,27 +8215,27 @@ spec:
                         properties:
                           initial:
                             description: Metrics of the initial model.
-                            maxProperties: 20
+                            maxProperties: 28
                             type: object
                             additionalProperties:
                               type: number
                           alone:
                             description: Metrics of the initial model after the participant has trained
                               it alone.
-                            maxProperties: 20
+                            maxProperties: 28
                             type: object
                             additionalProperties:
                               type: number
                           together:
                             description: Metrics of the global model.
-                            maxProperties: 20
+                            maxProperties: 28
                             type: object
                             additionalProperties:
                               type: number
                         type: object
                       fromCounts:
                         description: The result's scores over all records.
-                        maxProperties: 20
+                        maxProperties: 28
                         type: object
                         additionalProperties:
                           type: number
@@ -9545,7 +9545,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -9693,7 +9693,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -9844,7 +9844,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -9991,7 +9991,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -10160,7 +10160,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -10308,7 +10308,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -10465,7 +10465,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number
@@ -10699,7 +10699,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -10752,7 +10752,7 @@ spec:
               metrics:
                 description: Metrics of this round's global model. Each is the weighted mean over
                   the participants that evaluated it, unless `fromCounts` lists it.
-                maxProperties: 20
+                maxProperties: 28
                 type: object
                 additionalProperties:
                   type: number
@@ -10992,7 +10992,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -11011,7 +11011,7 @@ spec:
                       description: True if the participant also published the counts behind its metrics.
                     before:
                       description: Metrics of the global model at this participant before the fine-tuning.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -11215,7 +11215,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -11366,7 +11366,7 @@ spec:
                     metrics:
                       description: Metrics that the script reported. With a privacy budget, they stay
                         at the participant.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -11391,7 +11391,7 @@ spec:
                       type: string
                     before:
                       description: For personalize, the scores over all records before the fine-tuning.
-                      maxProperties: 20
+                      maxProperties: 28
                       type: object
                       additionalProperties:
                         type: number
@@ -11529,7 +11529,7 @@ spec:
                   metrics:
                     description: Metrics that the script reported. With a privacy budget, they stay
                       at the participant.
-                    maxProperties: 20
+                    maxProperties: 28
                     type: object
                     additionalProperties:
                       type: number

@@ -87,7 +87,8 @@ class Baselines(StatusModel):
     reported counts. Compare these only if the same participants measured all models."""
 
     initial_model: GlobalModel | None = None
-    """The initial model, which stays on the exchange volume for the baseline Alone."""
+    """The initial model, if it stays on the exchange volume: for the baseline Alone, or because
+    it is only an adapter."""
 
     result: ResultTotals | None = None
 

@@ -119,6 +119,7 @@ def _read_participant(
         adapted=metrics["adapted"],
         records=records,
         tallies=tally_line(_find_line(home / contract.LOCAL_LABELS_FILE, number)),
+        is_recipe=is_recipe,
         epsilon=epsilon,
         model=model if has_model else None,
         errors=errors,

@@ -8,7 +8,8 @@ from fedoperator.api.score_status import BetterRound, RoundScore
 from fedoperator.api.training import Training
 from fedoperator.common.formatting import pluralize
 from fedoperator.verdicts import gain, main_metric, measured, result, two_rounds
-from fedoperator.verdicts.interval import compute_interval
+from fedoperator.verdicts.interval import LOSSES, compute_unpaired_interval
+from fedtrain.contract import MEMORIZATION_METRICS
 
 
 def find_better(training: Training) -> BetterRound | None:
@@ -23,18 +24,26 @@ def find_notable(training: Training) -> BetterRound | None:
 
 
 def _may_be_chance(training: Training, better: BetterRound) -> bool:
-    """Only an accuracy can be tested. As in a verdict, a person or a text counts once."""
+    """Only an accuracy, or a recipe's score with an upper bound, can be tested without pairs. As in
+    a verdict, a person or a text counts once."""
     last = result.find_result(training)
     records = last.coverage.records if last and last.coverage else None
-    if not (last and records) or better.last_value is None or not measured.is_share(better.metric):
+    if not (last and records) or better.last_value is None:
         return False
-    if not (0 <= better.value <= 1 and 0 <= better.last_value <= 1):
+    if training.spec.recipe is not None:
+        is_bounded = better.metric not in (*LOSSES, *MEMORIZATION_METRICS)
+    else:
+        values = (better.value, better.last_value)
+        is_bounded = measured.is_share(better.metric) and all(0 <= one <= 1 for one in values)
+    if not is_bounded:
         return False
     repeats = measured.Measured(together=last.metrics).group_size
-    if rows := list(gain.list_measured(last.baselines).values()):
+    if rows := list(gain.list_measured(training.spec, last.baselines).values()):
         repeats = measured.count_repeats(rows)
     size = records / repeats
-    low, high = compute_interval(better.value, size, better.last_value, size)
+    low, high = compute_unpaired_interval(
+        better.metric, better.value, size, better.last_value, size
+    )
     return low <= 0 <= high
 
 

@@ -74,6 +74,7 @@ def list_scores(spec: TrainingSpec, record: FederatedRound) -> dict[str, OwnScor
             together=select_scores(task.before if task else evaluation.metrics),
             adapted=task.metrics if task else {},
             records={"together": count} if count else {},
+            is_recipe=spec.recipe is not None,
         )
     return scores
 

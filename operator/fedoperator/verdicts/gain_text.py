@@ -9,12 +9,13 @@ from fedoperator.verdicts import direction
 from fedoperator.verdicts.constant_answer import ConstantAnswer
 from fedoperator.verdicts.fine_tuned import MAY_FORGET
 from fedoperator.verdicts.gain import Gain, Gains, Verdict
+from fedoperator.verdicts.interval import LOSSES
 from fedoperator.verdicts.remedies import Remedy
 
 ALL = "all together"
 UNTESTED = (
-    "A difference may be chance if its significance was not tested, which is possible only for an "
-    "accuracy over a known number of test records."
+    "A difference may be chance if its significance was not tested, which for a script is possible "
+    "only with an accuracy over a known number of test records."
 )
 NOT_TESTED = "(significance not tested)"
 UNKNOWN_DIRECTION = "It is not known whether more or less of these scores is better."
@@ -44,7 +45,11 @@ def describe_evidence(gain: Gain) -> str:
     text = f"{_describe_scores(gain)}, on {count} test records"
     if gain.is_equal_mean:
         text += ", with each participant counting equally"
-    if gain.interval:
+    if gain.is_record_mean:
+        text += ", as a mean over participants"
+    if gain.interval and gain.criterion.metric in LOSSES:
+        text += f"; 95% interval {gain.interval[0]:+.3g} to {gain.interval[1]:+.3g}"
+    elif gain.interval:
         low, high = map(_format_points, gain.interval)
         text += f"; 95% interval {low} to {high} points"
     if gain.is_withheld:

@@ -1,8 +1,11 @@
-"""Two-sided 95% confidence intervals for the difference between two accuracies."""
+"""Two-sided 95% confidence intervals for the difference between two scores."""
 
 import math
 
 Z_95 = 1.959964
+LOSSES = ("loss", "perplexity")
+"""A recipe's scores that have no upper bound."""
+_LOSS_SPREAD = 1.5
 
 
 def compute_paired_interval(wins: float, losses: float, records: float) -> tuple[float, float]:
@@ -35,6 +38,26 @@ def compute_interval(
     other_below, other_above = _measure_margins(second, second_records)
     difference = first - second
     return difference - math.hypot(below, other_above), difference + math.hypot(above, other_below)
+
+
+def compute_unpaired_interval(
+    metric: str, first: float, first_records: float, second: float, second_records: float
+) -> tuple[float, float]:
+    """The bounds for `first - second`, if nothing is known about the single records.
+
+    A mean of scores from 0 to 1 varies at most as much as a share of right answers. A loss has no
+    such bound, so its standard deviation over the records is taken to be 1.5 times itself. Its
+    own interval then reaches from l / k to l k, with k = exp(1.5 z / √n).
+    """
+    if metric in LOSSES:
+        factor = math.exp(_LOSS_SPREAD * Z_95 / math.sqrt(first_records))
+        other_factor = math.exp(_LOSS_SPREAD * Z_95 / math.sqrt(second_records))
+        below = math.hypot(first - first / factor, second * other_factor - second)
+        above = math.hypot(first * factor - first, second - second / other_factor)
+        return first - second - below, first - second + above
+    scale = 100 if metric == "chrf" else 1
+    first, second = (min(max(score / scale, 0), 1) for score in (first, second))
+    return compute_interval(first, first_records, second, second_records)
 
 
 def _measure_margins(share: float, records: float) -> tuple[float, float]:

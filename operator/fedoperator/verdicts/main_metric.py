@@ -1,5 +1,6 @@
 """Orders metrics by how much a training cares about them. The first is its main metric."""
 
+import math
 import re
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass
@@ -8,12 +9,12 @@ from fedoperator.api.metric_names import guess_less_is_better, normalize
 from fedoperator.api.training import TrainingSpec
 from fedoperator.verdicts import direction
 from fedoperator.verdicts.measured import is_share
-from fedtrain.contract import TOOL_CALL_METRIC, select_scores
+from fedtrain.contract import DECIDING_SCORES, TOOL_CALL_METRIC, select_scores
 
 RARE = 0.1
 """Below this accuracy, exact matches say less than the loss, as they do for any free text."""
 
-_USUAL = ("macro_f1", "f1", "auc", "chrf", "accuracy", "accuracies", "rougel", "loss")
+_USUAL = ("field_f1", "macro_f1", "f1", "auc", "chrf", "accuracy", "accuracies", "rougel", "loss")
 """Whoever reports F1, AUC or chrF beside accuracy does so because accuracy misleads them."""
 
 _EXACT_MATCH = re.compile("(^|_)(acc|accuracy|exact_match)$")
@@ -78,11 +79,30 @@ def rank(models: Sequence[Mapping[str, float]], goal: Goal = None) -> list[str]:
 def list_tested(
     metrics: Mapping[str, float], from_counts: Container[str], spec: TrainingSpec
 ) -> list[str]:
-    """The accuracy by which a classifier's verdict will go, unless the spec names a metric."""
+    """The score by which the verdict will go, if that is known and the spec names no metric."""
     if find_own(spec) is not None or not spec.baselines:
         return []
+    if spec.recipe is not None:
+        deciding = choose_deciding(metrics, [metrics], spec)
+        return [deciding.metric] if deciding else []
     counted = [name for name in metrics if name in from_counts and is_share(name)]
     return [name for name in counted if not is_weak(name, [metrics])]
+
+
+def choose_deciding(
+    names: Container[str], models: Sequence[Mapping[str, float]], goal: Goal
+) -> Criterion | None:
+    """The score among `names` by which a recipe's verdict goes. If a site has kept all of
+    `DECIDING_SCORES` to itself, that is the main one of the others."""
+    # With one label for each record, micro-F1 is only another name for the accuracy.
+    is_single_label = "micro_f1" in names and all(
+        math.isclose(model.get("accuracy", 0), model.get("micro_f1", 0)) for model in models
+    )
+    telling = [name for name in DECIDING_SCORES if is_single_label or not is_weak(name, models)]
+    for name in (*telling, *rank(models, goal)):
+        if name in names and (criterion := find_criterion(name, goal)):
+            return criterion
+    return None
 
 
 def select_main_and_loss(ranked: Sequence[str]) -> list[str]:

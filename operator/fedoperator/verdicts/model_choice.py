@@ -8,9 +8,22 @@ from fedoperator.verdicts.fine_tuned import MAY_FORGET, OwnScores
 from fedoperator.verdicts.gain import Gain, Verdict
 from fedoperator.verdicts.main_metric import Goal
 from fedoperator.verdicts.measured import Measured
-from fedtrain.contract import select_scores
+from fedtrain.contract import (
+    GROUP_SIZE,
+    ONLY_ALONE_RIGHT,
+    ONLY_RIVAL_RIGHT,
+    ONLY_SHARED_RIGHT,
+    SHARED_LEAD,
+    SHARED_LEAD_ERROR,
+    select_scores,
+)
 
 _MAX_NAMES = 5
+_SWAPPED = {
+    ONLY_RIVAL_RIGHT["adapted"]: ONLY_SHARED_RIGHT,
+    ONLY_SHARED_RIGHT: ONLY_ALONE_RIGHT,
+    SHARED_LEAD_ERROR: SHARED_LEAD_ERROR,
+}
 
 
 def find_lead(own: OwnScores, goal: Goal) -> Gain | None:
@@ -18,15 +31,31 @@ def find_lead(own: OwnScores, goal: Goal) -> Gain | None:
 
     A lead that may be chance has the verdict TOO_CLOSE.
     """
-    records = dict(own.records)
-    if "together" in records:  # both models are tested on these
-        records["alone"] = records["together"]
-    pair = Measured(initial=own.initial, alone=own.together, together=own.adapted, records=records)
+    pair = _swap_roles(own)
     found = gain.judge(pair, goal)
     if found is None or found.rival != "alone" or not found.is_ahead:
         return None
     before = gain.compare(pair, found.criterion, "initial")
     return None if before and before.is_behind else found
+
+
+def _swap_roles(own: OwnScores) -> Measured:
+    """The scores with the fine-tuned model as `together`, and the shared one as its rival."""
+    records = dict(own.records)
+    if "together" in records:  # both models are tested on these
+        records["alone"] = records["together"]
+    rival = select_scores(own.together)
+    rival |= {new: own.adapted[old] for old, new in _SWAPPED.items() if old in own.adapted}
+    if SHARED_LEAD in own.adapted:
+        rival[SHARED_LEAD] = -own.adapted[SHARED_LEAD]
+    rival[GROUP_SIZE] = max(own.group_size, own.adapted.get(GROUP_SIZE, 1))
+    return Measured(
+        initial=own.initial,
+        alone=rival,
+        together=select_scores(own.adapted),
+        records=records,
+        is_recipe=own.is_recipe,
+    )
 
 
 def advise(name: str, own: OwnScores, goal: Goal) -> str:

@@ -6,7 +6,8 @@ from fedoperator.api.base import Model
 from fedoperator.api.baseline_status import Baselines
 from fedoperator.api.training import TrainingSpec
 from fedoperator.verdicts import gain, main_metric, means
-from fedoperator.verdicts.measured import Measured, pool
+from fedoperator.verdicts.measured import Measured, count_repeats, pool
+from fedtrain.contract import GROUP_SIZE
 
 
 class Fall(Model):
@@ -29,7 +30,7 @@ class Loser(Model):
 def list_losers(spec: TrainingSpec, baselines: Baselines) -> list[Loser]:
     """Those for whom the model `together` has fallen, which a better total can hide."""
     losers = []
-    for name, row in gain.list_measured(baselines).items():
+    for name, row in gain.list_measured(spec, baselines).items():
         found = gain.judge(row, spec)
         if found and found.verdict is gain.Verdict.WORSE_THAN_BEFORE:
             losers.append(Loser(name=name, is_tested=found.interval is not None))
@@ -37,9 +38,10 @@ def list_losers(spec: TrainingSpec, baselines: Baselines) -> list[Loser]:
 
 
 def find_fall(spec: TrainingSpec, baselines: Baselines) -> Fall | None:
-    """How the model `together` has fallen by the main metric, or None if it has not."""
+    """How the model `together` has fallen, or None if it has not."""
     baselines = _drop_alone(spec, baselines)
-    rows = [row for row in gain.list_measured(baselines).values() if row.initial and row.together]
+    measured = gain.list_measured(spec, baselines).values()
+    rows = [row for row in measured if row.initial and row.together]
     return _judge(spec, pool(rows, gain.find_totals(baselines))) if rows else None
 
 
@@ -72,7 +74,17 @@ def find_fall_of_totals(
 ) -> Fall | None:
     """The same for a model that everybody has scored, but of which only totals are left."""
     initial = select_initial(baselines, from_counts, is_together=False)
-    return _judge(spec, Measured(initial=initial, together=metrics))
+    measured = Measured(initial=initial, together=metrics)
+    if spec.recipe is not None:  # Everybody has the same test records in every round.
+        rows = list(gain.list_measured(spec, baselines).values())
+        count = sum(row.records.get("initial", 0) for row in rows)
+        measured = Measured(
+            initial=initial | {GROUP_SIZE: count_repeats(rows)},
+            together=metrics,
+            records={"initial": count, "together": count} if count else {},
+            is_recipe=True,
+        )
+    return _judge(spec, measured)
 
 
 def select_initial(
@@ -100,7 +112,11 @@ def select_initial(
 
 
 def compare_with_initial(measured: Measured, goal: main_metric.Goal) -> gain.Gain | None:
-    """The comparison by the main metric, if the shared model is behind the initial one."""
+    """The comparison by a recipe's deciding score or a script's main metric, if the shared model is
+    behind the initial one."""
+    if measured.is_recipe:
+        found = gain.compare_by_deciding(measured, "initial", goal)
+        return found if found and found.is_behind else None
     for name in main_metric.rank(measured.models, goal):
         criterion = main_metric.find_criterion(name, goal)
         if criterion and (found := gain.compare(measured, criterion, "initial")):

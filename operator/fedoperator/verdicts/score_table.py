@@ -6,13 +6,14 @@ weighted by test records, without the limit that protects a training's decisions
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Self
 
 from fedoperator.api.round import FederatedRound
 from fedoperator.api.training import Training
 from fedoperator.verdicts import means
 from fedoperator.verdicts.measured import count_records
 from fedoperator.verdicts.result import Result
-from fedtrain.contract import select_scores
+from fedtrain.contract import TEST_CHECKSUM, select_scores
 
 OVER_RECORDS = "over all records"
 MEAN = "mean over participants"
@@ -21,10 +22,15 @@ UNWEIGHTED = f"unweighted {MEAN}"
 
 @dataclass(frozen=True, slots=True)
 class Scores:
-    """What one evaluator has measured, and on how many test records if that is known."""
+    """What one evaluator has measured, and on which test records, as far as that is known."""
 
     metrics: Mapping[str, float]
     records: int | None
+    checksum: float | None = None
+
+    @classmethod
+    def from_metrics(cls, metrics: Mapping[str, float], records: int | None) -> Self:
+        return cls(select_scores(metrics), records, metrics.get(TEST_CHECKSUM))
 
 
 def list_scores(
@@ -33,11 +39,11 @@ def list_scores(
     """Each evaluator's scores of the result: from its round, or the baselines once that is gone."""
     spec, found = training.spec, {}
     for row in result.baselines.participants if result.baselines else ():
-        found[row.name] = Scores(select_scores(row.together), (row.records or {}).get("together"))
+        found[row.name] = Scores.from_metrics(row.together, (row.records or {}).get("together"))
     for rnd in (one for one in rounds if one.spec.round == result.round):
         for task in (one for one in rnd.status.evaluation if one.state == "Reported"):
             records = count_records(task.samples, spec.weight.unit, is_recipe=bool(spec.recipe))
-            found[task.name] = Scores(select_scores(task.metrics), records)
+            found[task.name] = Scores.from_metrics(task.metrics, records)
     return {name: scores for name, scores in found.items() if scores.metrics}
 
 

@@ -10,6 +10,7 @@ Use every name as `contract.X`, whichever module defines it.
 # ruff: noqa: F403
 
 from fedtrain.contract.adapter_width import *
+from fedtrain.contract.answer_files import *
 from fedtrain.contract.codecs import *
 from fedtrain.contract.counts import *
 from fedtrain.contract.data_files import *

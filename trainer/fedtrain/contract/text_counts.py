@@ -13,6 +13,11 @@ ROUGE_METRICS = ("rouge1", "rouge2", "rougeL")
 TEXT_METRICS = ("chrf", *ROUGE_METRICS, "accuracy", "loss", "perplexity")
 TOOL_CALL_METRIC = "tool_call_accuracy"
 """SFT reports it beside the counts, if the test records have tool calls."""
+VALID_JSON = "valid_json"
+FIELD_F1 = "field_f1"
+WORST_FIELD_F1 = "worst_field_f1"
+JSON_METRICS = (VALID_JSON, FIELD_F1, WORST_FIELD_F1)
+"""SFT reports them beside the counts, if all expected answers are JSON objects."""
 CHRF_ORDERS = 6
 ANSWERS_FOLDER = "answers"
 """In a participant's folder on its scratch volume, with samples of what was scored."""

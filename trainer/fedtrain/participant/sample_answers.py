@@ -6,22 +6,16 @@ $FEDTRAIN_SCRATCH/<training>-<uid8>/<participant>/answers/<model>.txt
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
 
 from fedtrain.checkpoint import round_state
 from fedtrain.common import atomic
 from fedtrain.common.printable import escape_unprintable
 from fedtrain.contract import ALONE_LABEL, ANSWERS_FOLDER, ParticipantTask, Role
+from fedtrain.contract.answer_files import Sample
 from fedtrain.files.publication import make_folder
 from fedtrain.log import log
 
 _TEXT_LIMIT = 4000
-
-
-class Sample(NamedTuple):
-    prompt: str
-    expected: str
-    answer: str
 
 
 @dataclass(frozen=True, slots=True, repr=False)  # so that no log or error can quote them

@@ -8,7 +8,14 @@ from typing import Any
 
 import numpy as np
 
-from fedtrain.contract import METRIC_NAME, METRICS_LIMIT, TEXT_METRICS, Counts, TextCounts
+from fedtrain.contract import (
+    METRIC_NAME,
+    METRICS_LIMIT,
+    TEXT_METRICS,
+    Counts,
+    TextCounts,
+    limit_metrics,
+)
 from fedtrain.errors import ContractError, DataError, FedtrainError
 from fedtrain.log import log
 from fedtrain.participant.publishing.submission import Submission
@@ -64,7 +71,7 @@ def clean_metrics(metrics: Any, *, private: bool = False) -> dict[str, float]:
             why = "the name is not one line of at most 64 characters"
         elif number is None or not math.isfinite(number):
             why = f"{value!r:.40} is not a finite number"
-        elif len(checked) == METRICS_LIMIT:
+        elif name not in limit_metrics(checked | {name: number}):
             why = f"a round has at most {METRICS_LIMIT} metrics"
         else:
             checked[name] = number

@@ -15,6 +15,7 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.api.validation.validate import FieldProblem
 from fedoperator.common.formatting import join_first
 from fedtrain.contract import (
+    JSON_METRICS,
     LABEL_METRICS,
     MEMORIZATION_METRICS,
     ROUGE_METRICS,
@@ -26,9 +27,9 @@ from fedtrain.contract import (
 Rule = Callable[[TrainingSpec], Iterable[tuple[str, str]]]
 """Yields the path of each wrong field, and a message with the remedy."""
 
-_GENERATED = ("chrf", *ROUGE_METRICS)
-_OF_TEXT = (*TEXT_METRICS, TOOL_CALL_METRIC)
-_HIGHEST = {"chrf": 100, **dict.fromkeys((*LABEL_METRICS, *ROUGE_METRICS, TOOL_CALL_METRIC), 1)}
+_GENERATED = ("chrf", *ROUGE_METRICS, *JSON_METRICS)
+_OF_TEXT = (*TEXT_METRICS, TOOL_CALL_METRIC, *JSON_METRICS)
+_HIGHEST = dict.fromkeys((*LABEL_METRICS, *_GENERATED, TOOL_CALL_METRIC), 1) | {"chrf": 100}
 
 
 def _check_strategy(spec: TrainingSpec) -> Iterator[tuple[str, str]]:

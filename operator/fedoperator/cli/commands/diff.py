@@ -31,7 +31,7 @@ metric, loss and duration. A RUN is a manifest, the --out directory of a local r
 NAMESPACE/NAME on the cluster.
 
 The totals below the participants' scores are weighted by test records, whatever spec.weight says.
-It warns if the numbers of test records show that trainings were tested on different records. To
+It warns if their numbers, or SFT's checksums, show that trainings had different test records. To
 compare such models, run `fedtrain predict` with each on the same file.
 
 A sha256 digest cannot be compared with a blake3 digest, so such rounds are shown as "unknown"."""
@@ -173,8 +173,8 @@ def _print_scores(metric: str, sides: Mapping[str, Side]) -> None:
 
 
 def _compare_tests(a: Side, b: Side) -> str:
-    """What shows that the two results have other test records, or "" if nothing does. A status has
-    no digest of those records, so two sets of the same size and labels pass for the same."""
+    """What shows that the two results have other test records, or "" if nothing does. Without
+    checksums, two sets of the same size and labels pass for the same."""
     one, other = a.result, b.result
     if one is None or other is None or not (one.metrics and other.metrics):
         return ""
@@ -185,6 +185,9 @@ def _compare_tests(a: Side, b: Side) -> str:
         sizes = [side.scores[name].records for side in (a, b)]
         if all(sizes) and sizes[0] != sizes[1]:
             return f"{sizes[0]:,} and {sizes[1]:,} at {name}"
+        checksums = {side.scores[name].checksum for side in (a, b)}
+        if len(checksums - {None}) > 1:
+            return f"other files or another sample at {name}"
     supports, other_supports = _count_by_label(one), _count_by_label(other)
     for label, count in supports.items():
         if other_supports.get(label, count) != count:

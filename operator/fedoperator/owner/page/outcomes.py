@@ -123,6 +123,9 @@ def _render_repeats(outcome: Outcome, participant: str) -> Raw | None:
 
 
 def _name_verdict(scores: Measured, metric: str, own: Criterion | None) -> str:
+    if scores.is_recipe:  # Only the deciding score has a sound test.
+        found = gain.judge(scores, own) or gain.compare_by_deciding(scores, "initial", own)
+        return gain_text.name_verdict(found) if found and found.criterion.metric == metric else ""
     found = gain.judge_metric(scores, metric, own)
     return gain_text.name_verdict(found) if found else "unknown"
 

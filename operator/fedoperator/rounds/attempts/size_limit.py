@@ -17,7 +17,7 @@ TEXT_BUDGET = 240_000
 METRICS_BUDGET = 1_500
 """Number of metrics for all tasks of a round together, at about 30 bytes each. Below
 `LARGE_ROUND`, the checks of memorization come on top, at about 300 bytes each, and so do the
-paired counts of Alone."""
+`COMPARISON_METRICS`, at up to 200."""
 
 LARGE_ROUND = 500
 """With this many participants, a round drops start times, candidates and earlier scores once they
@@ -47,7 +47,7 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
         if role is Role.EVALUATE and not large:  # a check that lacks a figure counts as none
             names |= dict.fromkeys(contract.MEMORIZATION_METRICS)
         if not large:
-            names |= dict.fromkeys(contract.INTERVAL_METRICS)
+            names |= dict.fromkeys(contract.COMPARISON_METRICS)
         update: dict[str, object] = {
             "reason": task.reason[:_REASON_LIMIT],
             "message": task.message[:text],
@@ -75,9 +75,10 @@ def truncate_round(spec: TrainingSpec, rnd: FederatedRound) -> FederatedRound:
 
 
 def select_metrics[T](spec: TrainingSpec, metrics: Mapping[str, T], limit: int) -> dict[str, T]:
-    """At most `limit` metrics, preferring those of stop and keep, then chrF, accuracy and loss."""
+    """At most `limit` metrics, preferring those of stop and keep, then those of the verdict."""
     if len(metrics) <= limit:
         return dict(metrics)
-    first = [*spec.named_metrics.values(), "chrf", "accuracy", "loss"]
+    deciding = contract.DECIDING_SCORES if spec.recipe else ()
+    first = [*spec.named_metrics.values(), *deciding, "chrf", "accuracy", "loss"]
     chosen = sorted(metrics, key=lambda n: (first.index(n) if n in first else len(first), n))
     return {name: metrics[name] for name in sorted(chosen[:limit])}

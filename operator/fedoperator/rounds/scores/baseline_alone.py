@@ -42,6 +42,6 @@ def begin(training: Training, rnd: FederatedRound, *, is_spent: bool = False) ->
 
 
 def find_initial_model(training: Training) -> GlobalModel | None:
-    """The model from which participants train alone, or None without that baseline."""
+    """The model from which participants train alone, or None unless it is kept."""
     baselines = training.status.baselines
     return None if baselines is None else baselines.initial_model

@@ -69,7 +69,7 @@ def compare(training: Training, rounds: Rounds, best: int | None) -> Baselines |
         participants=table,
         mean=mean,
         from_counts=counted,
-        initial_model=model if "Alone" in spec.baselines else None,
+        initial_model=model if spec.keeps_initial_model else None,
     )
 
 
@@ -126,7 +126,9 @@ def _fill_column(
             metrics = drop_ties(metrics)
         metrics = size_limit.select_metrics(spec, metrics, limit)
         if metrics:
-            metrics |= {n: value for n, value in reported.items() if n in contract.INTERVAL_METRICS}
+            metrics |= {
+                n: value for n, value in reported.items() if n in contract.COMPARISON_METRICS
+            }
         records = {name: count for name, count in (row.records or {}).items() if name != column}
         count = count_records(task.samples, spec.weight.unit, is_recipe=spec.recipe is not None)
         if metrics and count:

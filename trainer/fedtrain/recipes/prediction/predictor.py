@@ -21,7 +21,8 @@ class Predictor:
         return Predictor(self._runner, self.encoder.options, expects_images=self.expects_images)
 
     def predict(self, cases: Sequence[Case]) -> Iterator[Sequence[object]]:
-        """Yield the values of the scorer's `columns` for each case."""
+        """Yield each case's values for the scorer's `columns`, and its reason or None."""
+        self.totals.parts.clear()  # Only a verdict needs them, and they would fill the memory.
         return self.scorer.predict_cases(self._runner, cases, self.totals)
 
     def compute_scores(self) -> dict[str, float]:

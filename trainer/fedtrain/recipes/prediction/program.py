@@ -169,7 +169,7 @@ def predict_file(
             results = predictor.predict([case for case in cases if isinstance(case, Case)])
             for record, case in zip(chunk, cases, strict=True):
                 if isinstance(case, Case):
-                    write(record, [*next(results), None])
+                    write(record, next(results))
                 else:
                     where = "" if record.whole else f"{record.location}: "
                     write(record, [*(None for _ in own[1:]), where + explain_to_owner(case)])
@@ -196,7 +196,7 @@ def answer_question(predictor: Predictor, text: str, out: TextIO) -> None:
     case = case_reader.read(Record(location=Location(question.SOURCE), values={role: text}))
     if isinstance(case, UnusableRecord):
         raise DataError("NoSamples", f"{question.SOURCE}: {explain_to_owner(case)}")
-    [(prediction, *others)] = predictor.predict([case])
+    [(prediction, *others, _)] = predictor.predict([case])
     for line in case_reader.list_notes(reader.options.max_length):
         log(line)
     print(format_prediction(prediction), file=out, flush=True)

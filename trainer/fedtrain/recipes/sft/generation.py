@@ -165,6 +165,10 @@ class Generator:
         values = 2 * config.num_hidden_layers * config.hidden_size
         return float(count_free_bytes(self._model.device) / 2 / (values * torch.float32.itemsize))
 
+    def has_reached_limit(self, prompt: Ids, answer: Ids) -> bool:
+        """Whether `max_new_tokens` or the model's context has ended an answer."""
+        return len(answer) >= self._find_room(len(prompt))
+
     def _find_room(self, width: int) -> int:
         used = len(self._given) if self._has_encoder else width
         return limit_length(self._model, used + self._limit) - used

@@ -3,7 +3,7 @@
 import functools
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import torch
@@ -11,6 +11,7 @@ import torch
 from fedtrain.common.silence import discard_output
 from fedtrain.recipes.training.batch_progress import report_batches
 from fedtrain.recipes.training.batches import Record, Records
+from fedtrain.recipes.training.leads import Outcomes
 from fedtrain.recipes.training.private_data import FailedPasses
 from fedtrain.recipes.training.runner import ModelRunner
 from fedtrain.recipes.training.scorer import Totals
@@ -21,10 +22,10 @@ SORTED_TOGETHER = 256
 
 @dataclass(frozen=True, slots=True)
 class Measurement:
-    """The metrics, and whether each of the `records` was `right`, if there is an accuracy."""
+    """The metrics, and the model's `outcomes` on each of the `records`."""
 
     metrics: dict[str, Any]
-    right: Sequence[bool] = ()
+    outcomes: Outcomes = field(default_factory=Outcomes)
     records: Records = ()
 
 
@@ -44,7 +45,7 @@ def measure_privately(runner: ModelRunner, records: Records, failures: FailedPas
         except Exception as error:
             if len(some) == 1:
                 failures.add(error)
-                return Totals(right=[False])
+                return Totals(right=[False], parts=[{}])
         # Halving finds the records that fail, and the size of micro-batches that fits the memory.
         middle = len(some) // 2
         halves = (some[:middle], some[middle:]) if some else ()
@@ -74,9 +75,13 @@ def _summarize(
     by_rank = ranks.gather(totals)
     totals = sum(by_rank, Totals())
     metrics = recipe.scorer.summarize(totals, len(records)) | {"samples": len(records)}
-    if len(totals.right) != len(records):
-        return Measurement(metrics)
-    right = [False] * len(records)
-    for rank, own in enumerate(by_rank):
-        right[rank :: ranks.world] = own.right
-    return Measurement(metrics, right, records)
+    right = _interleave([own.right for own in by_rank], len(records))
+    parts = _interleave([own.parts for own in by_rank], len(records))
+    return Measurement(metrics, Outcomes.from_records(right, parts), records)
+
+
+def _interleave[T](by_rank: Sequence[Sequence[T]], count: int) -> list[T]:
+    """The ranks' values in the order of the records, or none unless each record has one."""
+    if sum(map(len, by_rank)) != count:
+        return []
+    return [by_rank[at % len(by_rank)][at // len(by_rank)] for at in range(count)]

@@ -3,6 +3,7 @@
 from fedoperator.cli import parsing
 from fedoperator.cli.commands.site import (
     add,
+    answers,
     check,
     invite,
     join,
@@ -20,5 +21,5 @@ ABOUT = "Join a coordinator's trainings from behind your own firewall, or invite
 def add_parser(commands: parsing.Commands) -> None:
     site = commands.add_parser("site", help="run or register a remote site", description=ABOUT)
     subcommands = site.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    for command in (invite, join, roster, add, check, listing, log, models, passages, run):
+    for command in (invite, join, roster, add, check, listing, log, models, answers, passages, run):
         command.add_parser(subcommands)

@@ -213,10 +213,10 @@ def _parse(text: str, task: ParticipantTask) -> _Line | None:
 
 
 def _keep_finite(metrics: Any) -> dict[str, float]:
-    found = [(name, value) for name, value in metrics.items() if _is_finite(value)]
+    found = {name: value for name, value in metrics.items() if _is_finite(value)}
     return {
         name[:100].encode(errors="replace").decode(): float(value)
-        for name, value in found[: contract.METRICS_LIMIT]
+        for name, value in contract.limit_metrics(found).items()
     }
 
 
@@ -228,12 +228,14 @@ def select(entry: Entry, digest: str) -> dict[str, Figures]:
     """Each participant's figures; `together` and `adapted` only for the model with `digest`."""
     adapted = {name: tuned.metrics for name, tuned in list_adapted(entry, digest).items()}
     return {
-        name: _select_comparable(one, digest, adapted.get(name, {}))
+        name: _select_comparable(one, digest, adapted.get(name, {}), is_recipe=bool(entry.recipe))
         for name, one in sorted(entry.participants.items())
     }
 
 
-def _select_comparable(own: Measurements, digest: str, adapted: dict[str, float]) -> Figures:
+def _select_comparable(
+    own: Measurements, digest: str, adapted: dict[str, float], *, is_recipe: bool
+) -> Figures:
     """Leave out what was scored on other data than the final model, so that no view compares it."""
     rivals = {"initial": own.initial, "alone": own.alone, "adapted": adapted}
     final = own.test_data.get(digest)
@@ -254,6 +256,7 @@ def _select_comparable(own: Measurements, digest: str, adapted: dict[str, float]
         records=records,
         incomparable=incomparable,
         constant=own.constants.get(digest),
+        is_recipe=is_recipe,
     )
 
 

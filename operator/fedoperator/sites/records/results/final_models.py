@@ -7,6 +7,7 @@ with a single rename, and only the data owner deletes it.
 
 import os
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 
 import yaml
@@ -21,7 +22,6 @@ from fedoperator.verdicts import gain, regression
 from fedoperator.verdicts.constant_answer import ConstantAnswer
 from fedoperator.verdicts.fine_tuned import OwnScores
 from fedoperator.verdicts.main_metric import Criterion
-from fedoperator.verdicts.measured import Measured
 from fedtrain.contract import TrainingFacts
 
 FOLDER = "results"
@@ -62,7 +62,7 @@ class Figures(StatusModel):
     """The metrics of four models on one participant's data, as the site measured them, and by
     model the number of test `records`, if the stored result has it. The `incomparable` models
     have none here, because the data may have changed between their test and that of `together`.
-    `constant` is as in `Measured`, on these test records."""
+    `constant` and `is_recipe` are as in `Measured`; the second is not stored."""
 
     initial: dict[str, float] = Field(default_factory=dict)
     alone: dict[str, float] = Field(default_factory=dict)
@@ -71,17 +71,18 @@ class Figures(StatusModel):
     records: dict[str, int] = Field(default_factory=dict)
     incomparable: list[str] = Field(default_factory=list)
     constant: ConstantAnswer | None = None
+    is_recipe: bool = Field(default=False, exclude=True)
 
     def to_scores(self) -> OwnScores:
         scores = self.model_dump(exclude={"incomparable", "constant"})
-        return OwnScores(**scores, constant=self.constant)
+        return OwnScores(**scores, constant=self.constant, is_recipe=self.is_recipe)
 
     def judge(self, own: Criterion | None) -> gain.Gain | None:
         return gain.judge(self.to_scores(), own)
 
     def find_fall(self, own: Criterion | None) -> gain.Gain | None:
-        """How the final model is behind the initial one by the main metric, if it is."""
-        measured = Measured(initial=self.initial, together=self.together, records=self.records)
+        """How the final model is behind the initial one, if it is."""
+        measured = replace(self.to_scores(), alone={})
         return regression.compare_with_initial(measured, own)
 
 
@@ -138,11 +139,14 @@ def read_result(folder: Path) -> StoredResult:
     """Read a result's description. Raises UsageError."""
     try:
         with open_regular(folder / RESULT_FILE) as file:
-            return StoredResult.model_validate(yaml.safe_load(file))
+            result = StoredResult.model_validate(yaml.safe_load(file))
     except (OSError, ValueError, yaml.YAMLError) as error:
         why = getattr(error, "strerror", None) or "it is damaged"
         remedy = f"use the model in {folder / RECEIVED} instead"
         raise UsageError(f"cannot read {folder / RESULT_FILE}: {why}; {remedy}") from error
+    is_recipe = result.recipe is not None
+    figures = {name: own.replace(is_recipe=is_recipe) for name, own in result.figures.items()}
+    return result.replace(figures=figures)
 
 
 def find_result(given: Path) -> Path | None:

@@ -18,8 +18,7 @@ from fedtrain.distributed.collective import Ranks, SingleRank
 from fedtrain.log import log
 from fedtrain.participant import seeds
 from fedtrain.recipes.data import IGNORED, Split, TokenDataset
-from fedtrain.recipes.sft.scorer import hash_record
-from fedtrain.recipes.training.batches import shuffle_epochs
+from fedtrain.recipes.training.batches import Record, shuffle_epochs
 from fedtrain.recipes.training.order import Slice
 from fedtrain.supervisor.progress import tracker
 
@@ -86,6 +85,13 @@ def choose_sample(
     if 2 * len(unseen) <= len(own):
         unseen = own
     return Sample(random=distinct[:size], duplicated=pool[at[most]], tests=own, unseen=unseen)
+
+
+def hash_record(record: Record) -> bytes:
+    digest = blake3(np.array([*record["input_ids"], *record["labels"]], "<i4").tobytes())
+    for image in record.get("images", ()):
+        digest.update(image.digest.encode())
+    return digest.digest(8)
 
 
 def _hash_records(records: TokenDataset, ranks: Ranks) -> NDArray[np.uint64]:
