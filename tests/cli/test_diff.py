@@ -93,7 +93,7 @@ def test_every_run_has_a_column_and_is_weighted_by_test_records(tmp_path, capsys
     assert "A → B: spec.weight.by: Samples → Uniform" in printed
     assert main(["diff", *runs, "-o", "json"]) == diff.EXIT_DIFFERENT
     found = json.loads(capsys.readouterr().out)["runs"][2]["participants"]["small"]
-    assert found == {"metrics": {"accuracy": 1.0}, "records": 100}
+    assert found == {"metrics": {"accuracy": 1.0}, "records": 100, "checksum": None}
     assert main(["diff", *runs[:1] * 3]) == 0
 
 

@@ -83,7 +83,7 @@ def test_a_classifier_is_fine_tuned_and_exported(tmp_path, monkeypatch, words):
     site.begin(*words)
     site.run(task := fine_tuning(site, recipe={"name": "TextClassification", "labels": LABELS}))
     receipt = site.exchange.receipt(task)
-    assert receipt.before.keys() == receipt.metrics.keys() >= {"accuracy", "macro_f1"}
+    assert receipt.metrics.keys() >= {*receipt.before, "accuracy", "macro_f1", "only_adapted_right"}
     assert receipt.before["loss"] != receipt.metrics["loss"]
     (folder,) = site.federation.scratch.rglob("personal/*")
     assert export.export(folder, tmp_path / "out", base=str(site.base) if words else None).exists()
