@@ -1,8 +1,9 @@
 """Makes a local run count what its participants have spent in other --out folders.
 
 A training with spec.model.from gets copies of the earlier ledgers, so that folder can be deleted
-afterward, and keeps using those in --claim folders. Any other training may be about other people,
-so it only gets a warning.
+afterward, and keeps using those in --claim folders. Runs on the same data folder count each other
+once its owner has set a limit in any of them. Any other training may be about other people, or
+about public data, so it only gets a warning.
 """
 
 import contextlib
@@ -16,7 +17,8 @@ from fedoperator.api.participant import Participant
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import join_first
-from fedoperator.runtime import scratch
+from fedoperator.rounds.jobs.building import budget_settings
+from fedoperator.runtime import data_folders, scratch
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.common import file_status
@@ -24,44 +26,105 @@ from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE, read_global_history
 from fedtrain.contract.spending import list_spending, read_accepted
 from fedtrain.contract.splitting import MANIFEST
 from fedtrain.privacy import ledger
-from fedtrain.privacy.ledger import gaps
+from fedtrain.privacy.accounting import shares
+from fedtrain.privacy.ledger import gaps, room
+from fedtrain.privacy.ledger.shared import find_exceeded
 
 _MAX_FOLDERS = 3
+_LIMITS = f"scratch/*/{ledger.FOLDER}/{ledger.LIMIT_FILE}"
 
 
 def carry_over(training: Training, spec: TrainingSpec, machine: Machine) -> None:
-    """Add the ledgers of the earlier training, and of its other continuations, to those of the
-    participants in `spec`. Repeating it adds nothing. Raises UsageError."""
-    if (earlier := _find_earlier(training)) is None or training.status.terminal:
+    """Add the ledgers of other runs on the same people to those of the participants in `spec`, and
+    check that a new training fits their limits. Repeating it adds nothing. Raises UsageError."""
+    if training.status.terminal:
         return
-    others = _list_other_runs(training, machine)
-    ancestors, is_new = _list_ancestors(earlier), training.status.started_at is None
+    earlier, others = _find_earlier(training), _list_other_runs(training, machine)
+    if earlier is not None:
+        _copy_earlier(training, spec, machine, earlier, others)
+    folders = data_folders.find(spec, machine.claims, machine.scripts)
+    has_limits = any(any(run.root.glob(_LIMITS)) for run in others)  # Most runs can stop here.
+    for party in spec.parties:
+        own = scratch.locate(machine.folder, party.name, party.scratch, machine.claims)
+        if party.name in folders and (has_limits or _has_limit(own)):
+            variants = _list_variants(training, party, folders[party.name], others)
+            _copy_variants(training, party, variants, machine)
+    if training.status.started_at is None and spec.budget is not None:
+        if earlier is not None:
+            _check_ledgers(training, spec, machine)
+        _check_room(training, spec, machine)
+    data_folders.record(machine.folder, folders)
+
+
+def _copy_earlier(
+    training: Training,
+    spec: TrainingSpec,
+    machine: Machine,
+    earlier: RunDir,
+    others: Sequence[RunDir],
+) -> None:
+    """Copy the ledgers of the earlier training, and of its other continuations."""
+    ancestors = _list_ancestors(earlier)
     for party in spec.parties:
         try:
             used = _list_scratches(ancestors, party)
             source = used[0] if used else earlier.scratch(party.name)
-            _follow_claim(training, party, used, machine)
+            _follow_claim(training, party, used, machine, "spec.model.from")
             first = ledger.read(source)
             scratches = ((run, run.scratch(party.name)) for run in others)
             related = [one for run, one in scratches if _is_related(run, one, source, training)]
             if not any(file_status.is_dir(one / ledger.FOLDER) for one in (source, *related)):
                 continue
             own = scratch.create(machine.folder, party.name, party.scratch, machine.claims)
-            limit = ledger.read(own).own_limit or first.own_limit
-            for one in (source, *related):
-                ledger.import_entries(one, own)
+            _import_all([source, *related], own, ledger.read(own).own_limit or first.own_limit)
             gaps.declare_other_people(own, gaps.read_other_people(source))
-            if limit is not None:  # an older ledger's lower limit was raised on purpose
-                ledger.set_limit(own, limit.epsilon, limit.delta)
         except (ledger.LedgerError, OSError) as error:
             what = f"the earlier privacy ledger of {party.name} cannot be copied"
             raise UsageError(f"spec.model.from: {what}: {error}; restore it") from error
-    if is_new and spec.budget is not None:
-        _check_ledgers(training, spec, machine)
+
+
+def _import_all(sources: Iterable[Path], own: Path, limit: ledger.Limit | None) -> None:
+    """Without a `limit`, `own` gets the lowest of the sources. Raises LedgerError and OSError."""
+    for source in sources:
+        ledger.import_entries(source, own)
+    if limit is not None:  # an older ledger's lower limit was raised on purpose
+        ledger.set_limit(own, limit.epsilon, limit.delta)
+
+
+def _list_variants(
+    training: Training, party: Participant, folder: Path, others: Sequence[RunDir]
+) -> list[Path]:
+    """The scratches with a ledger whose participants have read this data folder in other runs."""
+    paths = []
+    for run in others:
+        names = data_folders.list_readers(run, folder, party.name, training.name)
+        paths += map(run.scratch, names)
+    return [path for path in paths if file_status.is_dir(path / ledger.FOLDER)]
+
+
+def _copy_variants(
+    training: Training, party: Participant, variants: Sequence[Path], machine: Machine
+) -> None:
+    """Copy these ledgers if the owner has set a limit in any of them, or in this run's."""
+    own = scratch.locate(machine.folder, party.name, party.scratch, machine.claims)
+    limited = [path for path in variants if _has_limit(path)]
+    if not (limited or (variants and _has_limit(own))):
+        return
+    try:
+        _follow_claim(training, party, limited, machine, "privacy")
+        own = scratch.create(machine.folder, party.name, party.scratch, machine.claims)
+        _import_all(variants, own, ledger.read(own).own_limit)
+    except (ledger.LedgerError, OSError) as error:
+        what = f"the ledger of another run on the data of {party.name} cannot be copied"
+        raise UsageError(f"privacy: {what}: {error}; restore it") from error
+
+
+def _has_limit(folder: Path) -> bool:
+    return file_status.exists(folder / ledger.FOLDER / ledger.LIMIT_FILE)
 
 
 def _follow_claim(
-    training: Training, party: Participant, used: Sequence[Path], machine: Machine
+    training: Training, party: Participant, used: Sequence[Path], machine: Machine, field: str
 ) -> None:
     """Link the scratch to the --claim folder of an earlier run, because spending in a copy would
     escape the limit there. Raises UsageError, LedgerError and OSError."""
@@ -78,7 +141,7 @@ def _follow_claim(
     elif own.resolve() != claim:
         remedy = f"move {path} away" if own == path else "pass that folder to --claim"
         raise UsageError(
-            f"spec.model.from: {party.name} has its privacy ledger in the --claim folder {claim}, "
+            f"{field}: {party.name} has its privacy ledger in the --claim folder {claim}, "
             f"which would not count what it spends in {own}; {remedy}"
         )
 
@@ -110,17 +173,57 @@ def _check_ledgers(training: Training, spec: TrainingSpec, machine: Machine) -> 
     if missing:
         raise UsageError("\n".join(f"spec.model.from: {message}" for message in missing))
     if unlimited:
-        raise UsageError("\n".join(_ask_for_limits(unlimited)))
+        problem = (
+            "spec.model.from: the epsilon of this training adds to what its participants have "
+            "already spent; choose a limit for all trainings together"
+        )
+        raise _ask_for_limits(problem, unlimited)
 
 
-def _ask_for_limits(folders: Iterable[Path]) -> Iterator[str]:
-    """Without a limit, the training would fail with BudgetSpent, and use up its --out."""
-    yield (
-        "spec.model.from: the epsilon of this training adds to what its participants have already "
-        "spent; choose a limit for all trainings together, and rerun the same command:"
-    )
+def _check_room(training: Training, spec: TrainingSpec, machine: Machine) -> None:
+    """Raises UsageError if an owner's limit has no room for the training."""
+    full, totals = [], []
+    for party in () if spec.only_evaluates else spec.participants:
+        own = scratch.locate(machine.folder, party.name, party.scratch, machine.claims)
+        if not _has_limit(own):
+            continue
+        try:
+            known = ledger.read(own)
+            limit = _find_full_limit(training, known)
+        except (ledger.LedgerError, ValueError, OSError) as error:
+            raise UsageError(f"privacy: the limit of {party.name} is unusable: {error}") from error
+        if limit is not None:
+            spent = ledger.format_epsilon(known.epsilon(limit.delta))
+            totals.append(f"{party.name} has spent {spent} of {limit.epsilon:g}")
+            full.append(own)
+    if full:
+        problem = (
+            "spec.privacy.budget: the limit for all trainings on the same data has no room for "
+            f"this one ({join_first(totals, 5)}); lower its epsilon, or have the owner raise the "
+            "limit"
+        )
+        raise _ask_for_limits(problem, full)
+
+
+def _find_full_limit(training: Training, known: ledger.Ledger) -> ledger.Limit | None:
+    """Raises ValueError if no noise suits the budget."""
+    spec, budget = training.spec, budget_settings(training.spec)
+    assert budget is not None
+    if not spec.shares_noise:
+        wanted = ledger.Limit(epsilon=budget["epsilon"], delta=budget["delta"])
+        return room.find_full_limit(known, training.uid, wanted)
+    share = shares.compute_share(budget, spec.sample_rate, minimum=2, colluders=1)  # as any roster
+    spent = room.list_spent_by_others(known, training.uid)
+    planned = (share.noise, share.rate, budget["rounds"])
+    return find_exceeded([*spent, planned], known.limits_for(training.uid))
+
+
+def _ask_for_limits(problem: str, folders: Iterable[Path]) -> UsageError:
+    """The training would otherwise fail with BudgetSpent, and use up its --out."""
+    lines = [f"{problem}, and rerun the same command:"]
     for folder in folders:
-        yield f"  fedtrain privacy limit EPSILON --folder {shlex.quote(str(folder))}"
+        lines.append(f"  fedtrain privacy limit EPSILON --folder {shlex.quote(str(folder))}")
+    return UsageError("\n".join(lines))
 
 
 def find_uncounted(training: Training, spec: TrainingSpec, machine: Machine) -> Iterator[str]:

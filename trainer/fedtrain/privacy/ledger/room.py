@@ -6,6 +6,7 @@ With shared noise, the rule is `shared.check_room`.
 
 from fedtrain.privacy import accounting
 from fedtrain.privacy.ledger import Ledger, Limit
+from fedtrain.privacy.ledger.shared import find_exceeded
 
 
 def find_full_limit(known: Ledger, uid: str, budget: Limit) -> Limit | None:
@@ -13,11 +14,7 @@ def find_full_limit(known: Ledger, uid: str, budget: Limit) -> Limit | None:
     if not (limits := known.limits_for(uid)):
         return None
     least = accounting.whole_budget_event(accounting.MIN_SHARE * budget.epsilon, budget.delta)
-    events = [*list_spent_by_others(known, uid), least]
-    for limit in limits:
-        if accounting.epsilon(events, limit.delta) > limit.epsilon:
-            return limit
-    return None
+    return find_exceeded([*list_spent_by_others(known, uid), least], limits)
 
 
 def list_spent_by_others(known: Ledger, uid: str) -> list[accounting.Event]:

@@ -108,12 +108,17 @@ def explain_lack_of_room(
 ) -> str | None:
     """Why `check_room` would raise, without a remedy, which depends on who reads it."""
     rounds = first.rounds - first.round + 1
-    for limit in limits:
-        total = accounting.epsilon([*spent, (first.noise, first.rate, rounds)], limit.delta)
-        if total > limit.epsilon:
-            return (
-                f"this training would take the data of {first.participant} to epsilon "
-                f"{accounting.format_epsilon(total)}, but the limit for all trainings is "
-                f"{limit.epsilon:g}"
-            )
-    return None
+    events = [*spent, (first.noise, first.rate, rounds)]
+    if (limit := find_exceeded(events, limits)) is None:
+        return None
+    total = accounting.format_epsilon(accounting.epsilon(events, limit.delta))
+    return (
+        f"this training would take the data of {first.participant} to epsilon {total}, but the "
+        f"limit for all trainings is {limit.epsilon:g}"
+    )
+
+
+def find_exceeded(events: Sequence[accounting.Event], limits: Iterable[Limit]) -> Limit | None:
+    """The first of the limits that these events together exceed."""
+    exceeded = (one for one in limits if accounting.epsilon(events, one.delta) > one.epsilon)
+    return next(exceeded, None)
