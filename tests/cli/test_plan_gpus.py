@@ -295,10 +295,8 @@ def test_the_estimate_imports_neither_torch_nor_transformers(plan: Planner) -> N
     assert "GiB per GPU" in done.stdout
 
 
-def test_more_lora_layers_than_the_model_has_are_an_error(plan: Planner) -> None:
-    code, output = plan.run("--gpu-memory", "24GB", recipe={"loraLayers": 999}, **LORA)
-    assert code == 1
-    assert "recipe.loraLayers: 999" in output
+def test_more_lora_layers_than_the_model_has_count_as_all(plan: Planner) -> None:
+    assert plan.count(recipe={"loraLayers": 999}, **LORA) == plan.count(recipe={}, **LORA)
 
 
 def test_a_vision_tower_keeps_its_16_bits_with_nf4(plan: Planner) -> None:

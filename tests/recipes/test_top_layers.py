@@ -109,11 +109,15 @@ def test_the_export_is_the_trained_model(tmp_path, monkeypatch, targets, modules
     torch.testing.assert_close(opened(TOKENS).logits, model(TOKENS).logits, atol=1e-4, rtol=1e-4)
 
 
-@pytest.mark.parametrize(
-    ("layers", "targets", "said"),
-    [(5, [], "loraLayers: 5 is more than the 4"), (1, ["q_proj", "embed_tokens"], "embed_tokens")],
-)
-def test_layers_that_are_not_at_the_top_are_refused(tmp_path, layers, targets, said):
-    with pytest.raises(ContractError, match=said) as raised:
-        load(tmp_path, SFT, "llama", layers, targetModules=targets)
+def test_a_model_with_fewer_layers_is_adapted_in_all(tmp_path):
+    def list_trained(layers):
+        model = load(tmp_path / str(layers), SFT, "llama", layers)
+        return {name for name, one in model.named_parameters() if one.requires_grad}
+
+    assert list_trained(10) == list_trained(4) > list_trained(3)
+
+
+def test_layers_that_are_not_at_the_top_are_refused(tmp_path):
+    with pytest.raises(ContractError, match="embed_tokens") as raised:
+        load(tmp_path, SFT, "llama", 1, targetModules=["q_proj", "embed_tokens"])
     assert raised.value.reason == "BadParameter"

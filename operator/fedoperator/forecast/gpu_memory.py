@@ -9,7 +9,6 @@ bfloat16, and 4 one in float32. `python -m benchmarks.gpu_memory` compares it wi
 import math
 from dataclasses import dataclass, replace
 
-from fedoperator.common.errors import UsageError
 from fedoperator.forecast.model_shape import Linear, ModelShape, UnknownModelError
 from fedtrain.contract import passes
 
@@ -75,19 +74,14 @@ class Setup:
 def estimate_peak(model: ModelShape, setup: Setup) -> int:
     """The least that the recipe needs; it takes more for speed if there is room.
 
-    Raises UnknownModelError if the recipe cannot train `model`, or LoRA has unusual targets,
-    and UsageError if the model has too few layers."""
+    Raises UnknownModelError if the recipe cannot train `model`, or LoRA has unusual targets.
+    """
     if setup.has_images:
         raise UnknownModelError("the memory that a vision tower needs for images is not modeled")
     if setup.has_head and model.family.is_encoder:
         raise UnknownModelError("SFT needs a causal language model, and this is an encoder")
     if model.encoder and (setup.packing or not setup.has_head):
         raise UnknownModelError("an encoder-decoder model needs SFT without packing")
-    if (setup.top_layers or 0) > (layers := sum(stack.layers for stack in model.stacks)):
-        raise UsageError(
-            f"recipe.loraLayers: {setup.top_layers} is more than the model's {layers} layers, so "
-            "the training would fail; lower it, or remove it"
-        )
     step = _Step(model, setup)
     if setup.frozen:
         tokens = step.width if setup.private else max(step.width, _FEATURE_TOKENS)
