@@ -8,7 +8,7 @@ from fedoperator.forecast import dry_run
 from fedoperator.resources import volumes
 from fedoperator.rounds.model import continuation
 from fedoperator.rounds.observed import Failure
-from fedtrain.contract import ContinueTask, FetchTask, Role
+from fedtrain.contract import ContinueTask, FetchTask, ParticipantTask, Role
 from tests.support.rounds.resident_simulator import a_resident_cluster
 from tests.support.rounds.simulator import a_cluster, a_training, sealed
 
@@ -190,3 +190,31 @@ def test_a_round_that_is_gone_is_refused_with_those_that_are_kept(number, change
     problem = continuation.find_problem(cluster.training.spec, earlier, record)
     assert problem.reason == "EarlierTrainingMissing"
     assert problem.message.endswith(f"kept {kept}")
+
+
+def test_factors_continue_a_product_only_with_the_scale_that_it_has_stored():
+    earlier = finish(**CLASSIFIER | {"adapters": {"aggregation": "Product"}})
+
+    def find_problem(**recipe):
+        changes = {"adapters": {"aggregation": "Factors"}, "recipe": RECIPE | recipe}
+        return continuation.find_problem(a_training(**CLASSIFIER | changes).spec, earlier)
+
+    assert find_problem(loraAlpha=8) is None
+    assert "recipe.loraAlpha is not set, but was 8" in find_problem().message
+
+
+@pytest.mark.parametrize("more", [{}, {"participants": 4, "selection": {"fraction": 0.5}}])
+def test_a_second_training_has_its_own_seed_unless_it_has_started_without(more):
+    def list_seeds(cluster):
+        tasks = (one.task for one in cluster.run_to_end().workloads.values())
+        return {task.seed for task in tasks if isinstance(task, ParticipantTask)}
+
+    earlier = finish(seed=7)
+    (seed,) = list_seeds(continue_from(earlier, seed=7, **more))
+    assert seed != 7
+    assert list_seeds(continue_from(earlier, seed=8, **more)) != {seed}
+    started = continue_from(earlier, seed=7, **more)
+    status = started.training.status
+    stored = status.replace(earlier=status.earlier.replace(seed=None))
+    started.training = started.training.replace(status=stored)
+    assert list_seeds(started) == {7}

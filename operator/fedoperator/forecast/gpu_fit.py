@@ -10,6 +10,7 @@ from fedoperator.api.trainer import processes_per_node
 from fedoperator.api.training import TrainingSpec
 from fedoperator.forecast.gpu_memory import Setup, estimate_peak, plan_keeping
 from fedoperator.forecast.model_shape import ModelShape
+from fedtrain.contract import DEFAULT_RANK
 
 Verdict = Literal["fits", "close", "too large"]
 Activations = Literal["kept", "recomputed"]
@@ -17,7 +18,6 @@ Activations = Literal["kept", "recomputed"]
 GIB = 2**30
 MARGIN = 0.15
 """The share of the tensors that must be free too, for the formula's error and for fragmentation."""
-DEFAULT_RANK = 8
 _SHORTEST = 256
 _MORE_GPUS = (2, 4, 8, 16, 32, 64)
 

@@ -15,11 +15,16 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.forecast import transfers
 from fedoperator.forecast.estimate import Forecast
 from fedoperator.forecast.file_sizes import ModelSize
-from fedoperator.forecast.gpu_fit import DEFAULT_RANK
 from fedoperator.forecast.site_costs import SiteCosts
 from fedoperator.rounds.jobs.resident_pods import is_dispatched
 from fedoperator.rounds.observed import AttemptKey
-from fedtrain.contract import HEAD_START_SHARE, PATCH_THREADS, Role, choose_checkpoint_interval
+from fedtrain.contract import (
+    DEFAULT_RANK,
+    HEAD_START_SHARE,
+    PATCH_THREADS,
+    Role,
+    choose_checkpoint_interval,
+)
 
 USUAL_DISK = 1e9
 """Bytes per second, if the user names no speed."""

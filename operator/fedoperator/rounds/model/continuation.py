@@ -5,6 +5,7 @@ status.earlier. The task `init` then copies the model, after which nothing refer
 training or its files.
 """
 
+import zlib
 from collections.abc import Iterator
 
 from fedoperator.api.adapters import BaseModel
@@ -21,6 +22,9 @@ from fedtrain import contract
 
 FIELD = "spec.model.from"
 MISSING = "EarlierTrainingMissing"
+UNFINISHED = "EarlierTrainingUnfinished"
+SHAPING_SETTINGS = ("name", "multiLabel", "freezeBase", "loraAlpha", "loraLayers", "targetModules")
+"""The settings of a recipe that decide which tensors its model has, and what they mean."""
 _VALUE_LIMIT = 120
 
 
@@ -65,7 +69,7 @@ def find_problem(
     is_final = status.phase == "Succeeded" or status.reason == KEY_HOLDER_RESTORED
     if not is_final or status.global_model is None:
         message = f"{start} has no final model yet, because it is {status.phase}; let it finish"
-        return Problem(reason="EarlierTrainingUnfinished", message=message)
+        return Problem(reason=UNFINISHED, message=message)
     if isinstance(model := find_model(earlier, spec.model.earlier_round, record), Problem):
         return Problem(reason=model.reason, message=f"{FIELD}: {model.message}")
     if earlier.spec.is_rehearsal and not spec.is_rehearsal:
@@ -98,12 +102,22 @@ def pin(
         model=model.replace(base_model=_find_base_digest(earlier)),
         base=earlier.status.base,
         privacy=guarantee.describe_record(earlier),
+        seed=zlib.crc32(model.digest.encode()) % 2**31,
     )
     status = training.status.replace(earlier=pinned)
     if guarantee.find_exposure(spec, earlier.status).earlier_without_noise:
         inherited = GuaranteeStatus(exposure=Exposure(earlier_without_noise=True))
         status = status.replace(guarantee=inherited)
     return training.replace(status=status)
+
+
+def mix_seed(training: Training) -> int:
+    """The seed of the tasks. With spec.seed alone, a training of less than an epoch would read the
+    very records that the earlier one has read."""
+    earlier = training.status.earlier
+    if earlier is None or earlier.seed is None:
+        return training.spec.seed
+    return training.spec.seed ^ earlier.seed
 
 
 def pin_base(training: Training) -> BaseModel | None:
@@ -165,6 +179,8 @@ def _compare_bases(spec: TrainingSpec, earlier: Training) -> Iterator[str]:
 def _compare_shapes(new: TrainingSpec, old: TrainingSpec) -> Iterator[str]:
     """The fields that decide which tensors a model has and what they mean. Participants check the
     rest when they load the model, because only the script knows it."""
+    if new.adapters and old.adapters and new.adapters.aggregation == "Factors":
+        old = _store_as_factors(old)
     ours, theirs = _describe_shape(new), _describe_shape(old)
     for field in ours:
         if field in theirs:
@@ -189,14 +205,19 @@ def _describe_shape(spec: TrainingSpec) -> dict[str, object]:
     }
     if recipe is None:
         return shape
-    return shape | {
-        "recipe.name": recipe.name,
-        "recipe.multiLabel": recipe.multi_label or None,
-        "recipe.freezeBase": recipe.freeze_base or None,
-        "recipe.loraAlpha": recipe.lora_alpha,
-        "recipe.loraLayers": recipe.lora_layers,
-        "recipe.targetModules": sorted(recipe.target_modules or ()) or None,
-    }
+    settings = recipe.to_dict() | {"targetModules": sorted(recipe.target_modules or ())}
+    return shape | {f"recipe.{name}": settings.get(name) or None for name in SHAPING_SETTINGS}
+
+
+def _store_as_factors(spec: TrainingSpec) -> TrainingSpec:
+    """Product keeps α/r inside B, so a recipe's model is the same as with Factors and α = r."""
+    adapters, recipe = spec.adapters, spec.recipe
+    if recipe is None or adapters is None or adapters.aggregation != "Product":
+        return spec
+    return spec.replace(
+        adapters=adapters.replace(aggregation="Factors"),
+        recipe=recipe.replace(lora_alpha=adapters.rank or contract.DEFAULT_RANK),
+    )
 
 
 def _compare(field: str, new: object, old: object) -> Iterator[str]:
