@@ -146,7 +146,9 @@ def test_the_export_names_the_known_base_model_and_a_new_folder(tmp_path, monkey
         (tmp_path / "out" / name).touch()
     RunDir(tmp_path / "out").record_claimed_base(training, {"bases": tmp_path / "my base"})
     command = build_commands(training, "out", "").export()
-    assert command == f"fedtrain export out digits-model2 --merge --base '{tmp_path}/my base'"
+    assert command == "fedtrain export out digits-model2 --merge"
+    (tmp_path / "my base").rmdir()
+    assert build_commands(training, "out", "").export() == f"{command} --base FOLDER"
 
 
 @pytest.mark.parametrize("alone", [2.5, 1.5], ids=["gained", "better alone"])

@@ -18,9 +18,8 @@ def build_commands(training: Training, name: str, flags: str) -> Commands:
     options = "" if spec.adapters is None else " --merge"
     needs_base = spec.adapters is not None or (spec.recipe and spec.recipe.freeze_base)
     has_folder = spec.model.base is not None and spec.model.hub is None
-    if is_local and needs_base and has_folder:
-        base = RunDir(Path(name)).find_claimed_base()
-        options += f" --base {shlex.quote(str(base or 'FOLDER'))}"
+    if is_local and needs_base and has_folder and RunDir(Path(name)).find_claimed_base() is None:
+        options += " --base FOLDER"
     return Commands(
         source=shlex.quote(name) + ("" if is_local else flags),
         out=choose_folder(training.name),

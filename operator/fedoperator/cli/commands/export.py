@@ -107,8 +107,9 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         "--base",
         metavar="NAME",
         help="the adapter's base model: NAME[@REVISION] on the Hugging Face Hub, or a directory "
-        "(default: spec.model.base.hub, or the name that the script loaded); for a full model, "
-        "the directory from which to copy tokenizer.model",
+        "(default: spec.model.base.hub, the name that the script loaded, or for --merge the folder "
+        "that `fedtrain run` used); for a full model, the directory from which to copy "
+        "tokenizer.model",
     )
     parser.add_argument(
         "--merge",
@@ -216,18 +217,23 @@ def _needs_base(model: Path, options: argparse.Namespace) -> bool:
 
 
 def _find_base(run_dir: RunDir, model: Path, options: argparse.Namespace) -> Path | None:
-    if options.base is not None or (_is_adapter(model) and not options.loads_base):
+    if not _needs_base(model, options):
         return None
-    if file_status.is_dir(run_dir.base()):
-        return run_dir.base()
-    return run_dir.find_claimed_base() if options.loads_base else None
+    if file_status.is_dir(run_dir.base()):  # A merge finds a model from the Hub by its name.
+        return run_dir.base() if options.loads_base or not _is_adapter(model) else None
+    return run_dir.find_claimed_base() if options.loads_base or _lacks_base(model) else None
+
+
+def _lacks_base(model: Path) -> bool:
+    """Whether the model is an adapter or a head, without the base model's weights."""
+    return _is_adapter(model) or file_status.exists(model / HEAD_CONFIG_FILE)
 
 
 def _download_base(found: ClusterSource, model: Path, options: argparse.Namespace) -> Path | None:
     if not _needs_base(model, options) or not base_download.is_available(found):
         return None
     out = model.with_name("base")
-    needs_weights = _is_adapter(model) or file_status.exists(model / HEAD_CONFIG_FILE)
+    needs_weights = _lacks_base(model)
     try:
         base_download.copy(found, out, options.image, with_weights=needs_weights)
     except UsageError as error:
