@@ -32,7 +32,7 @@ FINE_TUNING = "  personalization: {fineTune: {parameters: {epochs: 2, schedule: 
 def write_source(folder, source):
     if source == "README":
         return a_manifest(folder, next(blocks(ROOT / "README.md", "yaml"))[1] + FINE_TUNING)
-    return a_project(folder, None, source, tests=40)  # enough for the check of memorization
+    return a_project(folder, None, source)
 
 
 @pytest.fixture
@@ -72,7 +72,7 @@ def test_each_manifest_takes_each_protection(tmp_path, chain, source, protection
 @pytest.mark.parametrize(("recipe", "protection"), crossed([*RECIPES], ["local", "none", "chosen"]))
 def test_a_rehearsal_keeps_a_budget(tmp_path, chain, recipe, protection):
     words, noise, _ = PROTECTIONS[protection]
-    spec, _ = chain(a_project(tmp_path, 8.0, recipe, tests=40), *words)
+    spec, _ = chain(a_project(tmp_path, 8.0, recipe), *words)
     assert spec["privacy"]["noise"] == (noise or "Shared")
 
 
@@ -106,7 +106,9 @@ def test_a_tuned_manifest_loses_only_what_its_protection_forbids(tmp_path, chain
     ("words", "cause"), [(BUDGET, "spec.recipe.images"), (SEALED[:1], "add --norm-bound")]
 )
 def test_what_needs_a_decision_is_left_to_the_user(tmp_path, capsys, words, cause):
-    before = (file := a_project(tmp_path, None, "SFT", has_images=True)).read_text()
+    with manifest.edit(file := a_project(tmp_path, None, "SFT")) as found:
+        found.training["spec"]["recipe"]["images"] = True
+    before = file.read_text()
     assert main.main(["site", "invite", *THREE, *words, f"--to={file}"]) == 1
     assert cause in capsys.readouterr().err
     assert file.read_text() == before

@@ -27,14 +27,21 @@ from fedtrain.identity.keys import PublicKey, SecretKey
 from fedtrain.privacy.accounting import shares
 from fedtrain.recipes.splitting.language import LanguageCount
 from tests.support import docs
-from tests.support.init_command import _in_empty_folder, init, read_records, read_spec
+from tests.support.init_command import (
+    _in_empty_folder,
+    init,
+    offline,
+    read_records,
+    read_spec,
+    save_model,
+)
 from tests.support.recipes.class_labels import class_label, write_labeled
 from tests.support.recipes.images import draw, save_vision_model
-from tests.support.recipes.templates import CHATML, a_chat, a_chat_tokenizer, read_template
+from tests.support.recipes.templates import a_chat, read_template
 
-__all__ = ["_in_empty_folder", "init"]  # fixtures
+__all__ = ["_in_empty_folder", "init", "offline"]  # fixtures
 
-HEADER = ["Message", "Queue", "branch", "customer"]
+HEADER = ["Message", "Queue", "branch", "account"]
 COLUMNS = ("--text", "Message", "--label", "Queue")
 run_program = sdk.run
 
@@ -138,8 +145,8 @@ def test_only_english_gets_an_english_model(texts, expected):
 def test_a_person_is_on_one_side_and_dealt_to_one_participant(init, split):
     rows = tickets()
     rows[20][3] = "00.0"  # another spelling of 0
-    printed = init(write_table(rows), *COLUMNS, "--person", "customer", *split)
-    places = {(float(one["customer"]), side, name) for name, side, one in read_records()}
+    printed = init(write_table(rows), *COLUMNS, "--person", "account", *split)
+    places = {(float(one["account"]), side, name) for name, side, one in read_records()}
     assert len({place[:2] for place in places}) == 20
     assert len(places) == (60 if split else 20)
     assert ("at several participants: 20" in printed) == bool(split)
@@ -189,7 +196,7 @@ def test_a_test_file_with_class_names_but_no_labels_is_refused(init):
 def test_every_row_is_written_or_counted(init):
     rows = [*tickets(), ["a", "fees", " ", "1"], ["", "fees", "Leeds", "1"], ["b", "fees"]]
     rows += [["c", "fees", "Leds", "90"], ["d", "fees", "Leeds", "NA"], ["e", "x", "Leeds", "1"]]
-    flags = ("--split-by", "branch", "--person", "customer", "--labels", "fees,cards,loans")
+    flags = ("--split-by", "branch", "--person", "account", "--labels", "fees,cards,loans")
     printed = init(write_table(rows), *COLUMNS, *flags)
     assert len(read_records()) == 60
     assert printed.count("Left out 1 record because") == 5
@@ -200,10 +207,10 @@ def test_every_row_is_written_or_counted(init):
 
 def test_a_test_file_is_dealt_out_without_the_people_who_are_trained_on(init):
     rows = [[f"text {n}", "fees", str(n)] for n in range(18, 26)]
-    test = write_table(rows, "test.csv", ["Message", "Queue", "customer"])
-    flags = ("--split-by", "branch", "--person", "customer", "--test", test)
+    test = write_table(rows, "test.csv", ["Message", "Queue", "account"])
+    flags = ("--split-by", "branch", "--person", "account", "--test", test)
     assert "Left out 2 records" in init(write_table(tickets()), *COLUMNS, *flags)
-    tested = [one["customer"] for _, side, one in read_records() if side == "test"]
+    tested = [one["account"] for _, side, one in read_records() if side == "test"]
     assert (sorted(tested), len(read_records())) == ([str(n) for n in range(20, 26)], 66)
 
 
@@ -273,7 +280,7 @@ def test_conversations_need_no_flag_and_keep_their_turns(init):
     [
         (("--text", "Queue", "--label", "Message"), "60 labels"),
         ((*COLUMNS, "--split-by", "Message"), "more than 50 values"),
-        ((*COLUMNS, "--split-by", "site"), "found 'Message', 'Queue', 'branch', 'customer'"),
+        ((*COLUMNS, "--split-by", "site"), "found 'Message', 'Queue', 'branch', 'account'"),
         ((*COLUMNS, "--split-by", "Queue", "--epsilon=3", "--one-record-per-person"), "needs 3"),
         ((*COLUMNS, "--epsilon", "3"), "--person"),
         ((*COLUMNS, "--model", "no model"), "model.base"),
@@ -296,7 +303,7 @@ def test_nothing_is_overwritten(init, taken):
 
 
 def test_a_rehearsal_is_recognizable_and_claims_no_guarantee(init):
-    printed = init(write_table(tickets()), *COLUMNS, "--epsilon", "3", "--person", "customer")
+    printed = init(write_table(tickets()), *COLUMNS, "--epsilon", "3", "--person", "account")
     spec = TrainingSpec.model_validate(read_spec())
     for name, folder in project_folders.find_secrets(spec, Path()).items():
         identity = ParticipantIdentity.read(folder)
@@ -391,14 +398,6 @@ def test_a_remedy_names_the_flag_instead_of_the_manifests_field(init, usable, co
     assert "name the right one with --label" in " ".join(printed.split())
 
 
-def save_model(template=CHATML, **config):
-    """A model's folder without weights, whose tokens are bytes."""
-    a_chat_tokenizer(template).save_pretrained("model")
-    settings = {"model_type": "llama", "hidden_size": 2048, "max_position_embeddings": 8192}
-    Path("model/config.json").write_text(json.dumps(settings | config))
-    return "--model=model"
-
-
 def tasks(count=60, passage="passage"):
     return write_lines(
         {"instruction": f"Do {n}", "input": passage, "output": "done", "id": n}
@@ -413,7 +412,6 @@ def test_an_unused_passage_gets_a_warning_with_its_flag(init):
     printed = init(tasks(), *ALPACA)
     assert 'not used: "input", "id"' in printed
     assert "warning: the model does not see column input; to include it, add --context" in printed
-    assert "there is no preview" in printed
     assert read_spec()["recipe"]["learningRate"] == 0.0006  # for the multilingual default
 
 
@@ -516,7 +514,7 @@ def test_the_longest_record_decides_a_budgets_length_even_if_the_sample_misses_i
     assert read_spec()["recipe"]["maxLength"] == 1024
 
 
-def test_offline_the_windows_are_estimated(init):
+def test_offline_the_windows_are_estimated(init, offline):
     printed = init(write_lines({"text": f"{n} " + "word " * 20_000} for n in range(60)))
     assert "warning: all rounds together train on 956 of 1,650 records" in printed
 

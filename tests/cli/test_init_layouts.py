@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.init_command import _in_empty_folder, init, read_records, read_spec
+from tests.support.init_command import _in_empty_folder, init, offline, read_records, read_spec
 from tests.support.recipes.tagging import a_tokenizer
 
-__all__ = ["_in_empty_folder", "init"]  # fixtures
+__all__ = ["_in_empty_folder", "init", "offline"]  # fixtures
 
 QUESTIONS = ("--each=data.paragraphs.qas", "--prompt=question", "--completion=answer")
 
@@ -264,7 +264,7 @@ def test_a_tagged_record_is_shown_without_the_tokenizer(init):
     assert "在[[北京|LOC]]" in init(write("a.conll", text)).replace(" ", "")
 
 
-def test_a_prompt_is_shown_without_the_tokenizer(init):
+def test_a_prompt_is_shown_without_the_tokenizer(init, offline):
     printed = init(write("a.json", articles()), *QUESTIONS, "--context=context")
     assert re.search(r"(\d+) why 0\?\s+passage \1\s+\[\[so \1-0]]", printed)
 

@@ -43,7 +43,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-@pytest.mark.parametrize("flags", [(), ("--split-by=branch", "--person=customer")])
+@pytest.mark.parametrize("flags", [("--no-person",), ("--split-by=branch", "--person=customer")])
 def test_a_record_keeps_its_side_in_a_later_export(init, change, flags):
     rows = tickets(range(150))
     init(write_table(rows), *flags, "--out=first")

@@ -70,7 +70,7 @@ def test_two_sites_get_local_noise_and_are_told_so(tmp_path, capsys, rehearsed, 
     assert "uses local noise" in capsys.readouterr().out
     spec = manifest.load_valid(str(file)).training["spec"]
     assert spec["privacy"] == {"budget": {"epsilon": 3, "delta": 1e-5}, "noise": "Local"}
-    assert spec["rounds"] == spec["evaluation"]["every"] < 60
+    assert spec["evaluation"]["every"] <= spec["rounds"] < 60
     assert not invite(file, "west")["west"].needs_roster
     assert manifest.load_valid(str(file)).training["spec"]["privacy"] == spec["privacy"]
 

@@ -3548,6 +3548,11 @@ spec:
                           then protected less than epsilon says, unless the data has a column named
                           patient or a site's owner names one. In a CoNLL file, each document counts
                           as a person, and so does each sentence outside of a document.
+                      noPerson:
+                        type: boolean
+                        description: States that a column such as client_id does not identify people,
+                          so that holdOut may put its records on both sides. This is no claim about
+                          privacy.
                     type: object
                   labels:
                     items:
@@ -3740,9 +3745,10 @@ spec:
                     maximum: 65536
                     minimum: 1
                     type: integer
-                    description: 'Number of transformer layers that get a LoRA adapter, counted from
+                    description: Number of transformer layers that get a LoRA adapter, counted from
                       the output, so that the backward pass skips those below. In an encoder-decoder
-                      model, the decoder''s layers count first. Default: all.'
+                      model, the decoder's layers count first. A model with fewer layers gets an adapter
+                      in all, which is also the default.
                   thinking:
                     enum:
                     - Enabled
@@ -5522,7 +5528,8 @@ spec:
               seed:
                 default: 0
                 description: 'Seed of a recipe''s random numbers and a script''s rnd.seed, in each
-                  round and participant. Default: 0.'
+                  round and participant. With model.from, status.earlier.seed is mixed in. Default:
+                  0.'
                 maximum: 9007199254740991
                 minimum: -9007199254740991
                 type: integer
@@ -7811,6 +7818,10 @@ spec:
                     description: Its differential privacy guarantee in words, or none.
                     maxLength: 2048
                     type: string
+                  seed:
+                    type: integer
+                    description: Number from the model's digest that is mixed into spec.seed, so that
+                      this training reads its records in another order.
                 required:
                 - name
                 - uid

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 from fedoperator.api.round import FederatedRound, round_name
-from fedoperator.api.training import Training
+from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.errors import UnusableFileError, UsageError
 from fedoperator.rounds.model import continuation
 from fedoperator.rounds.model.continuation import FIELD
@@ -27,6 +27,19 @@ def pin(training: Training, out: RunDir) -> Training:
         model = training.spec.model.earlier_title
         raise UsageError(f"{FIELD}: {model} of {earlier.name} is gone; restore {file}")
     return training
+
+
+def check(spec: TrainingSpec) -> None:
+    """Raises UsageError if `pin` will refuse the --out folder that the spec names by its path, even
+    after that training has finished."""
+    wanted = spec.model.earlier_name
+    if wanted is None or "/" not in wanted:
+        return
+    folder, earlier = _read_folder(wanted)
+    record = read_round(folder, earlier, spec.model.earlier_round)
+    problem = continuation.find_problem(spec, earlier, record)
+    if problem is not None and problem.reason != continuation.UNFINISHED:
+        raise UsageError(problem.message)
 
 
 def read_round(folder: RunDir, training: Training, number: int | None) -> FederatedRound | None:

@@ -4,6 +4,7 @@ Its outcome depends on single records, so nothing that a coordinator sees may fo
 agent calls this for a task, a probe or `--yes`.
 """
 
+import functools
 import json
 import subprocess
 import sys
@@ -17,7 +18,7 @@ from fedoperator.api.recipe_command import RecipeCommand
 from fedoperator.api.training import TrainingSpec
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
-from fedtrain.contract import DATA_ENV
+from fedoperator.runtime import data_folders
 
 PROGRAM = ("-P", "-m", "fedtrain.recipes.data_check")
 
@@ -41,15 +42,18 @@ def build_request(
     private: bool = True,
     local_noise: Budget | None = None,
     only_encodings: bool = False,
+    only_ids: bool = False,
 ) -> str:
     """The arguments of one check, as JSON. `local_noise` must suit the number of people."""
     recipe = {"recipe": command.name, "arguments": command.arguments}
     request = recipe | {"folder": str(folder), "private": private, "command": reader}
-    # A request may go to an agent's image, which refuses unknown keys, unless it is for encodings.
+    # A request may go to an agent's image, which refuses unknown keys, unless it is a partial one.
     if local_noise is not None:
         request["private"] = {"delta": local_noise.delta}
     if only_encodings:
         request["only_encodings"] = True
+    if only_ids:
+        request["only_ids"] = True
     return json.dumps(request)
 
 
@@ -85,30 +89,29 @@ def check_folders(
     *,
     only_encodings: bool = False,
 ) -> None:
-    """Raise UsageError if a training would spend its budget on unusable records in these folders.
+    """Raise UsageError if a training would spend its budget on unusable records in these folders,
+    or would test on the people that it learns.
 
     Args:
         scripts: On this machine, where the path in a participant's variable DATA starts.
         only_encodings: Whether to refuse only the files that cannot be decoded.
     """
-    requests = {}
+    names, requests = [], []
+    folders = data_folders.find(spec, claims, scripts)
     local_noise = None if spec.shares_noise else spec.budget
-    for party in spec.participants if spec.budget and not spec.only_evaluates else ():
-        trainer = spec.trainer_for(party)
-        if (command := RecipeCommand.parse(trainer)) is None:
+    for party in () if spec.only_evaluates else spec.participants:
+        command = RecipeCommand.parse(spec.trainer_for(party))
+        if command is None or party.name not in folders:
             continue
-        named = next((one.value for one in trainer.env or () if one.name == DATA_ENV), None)
-        if party.data is not None and party.data.claim_name in claims:
-            folder = claims[party.data.claim_name] / party.data.folder
-        elif scripts is not None and named:
-            folder = scripts / named
-        else:
-            continue
-        requests[party.name] = build_request(
-            command, folder, "manifest", local_noise=local_noise, only_encodings=only_encodings
-        )
+        build = functools.partial(build_request, command, folders[party.name], "manifest")
+        if spec.budget is not None:
+            names.append(party.name)
+            requests.append(build(local_noise=local_noise, only_encodings=only_encodings))
+        if not only_encodings and _may_split_people(spec):
+            names.append(party.name)
+            requests.append(build(private=False, only_ids=True))
     problems = []
-    for name, verdict in zip(requests, run(*requests.values()) if requests else (), strict=True):
+    for name, verdict in zip(names, run(*requests) if requests else (), strict=True):
         if verdict.unchecked:
             warning = f"warning: the data of {name} is not checked: {verdict.unchecked}"
             print(escape.line(warning), file=sys.stderr)
@@ -116,3 +119,10 @@ def check_folders(
             problems.append(escape.line(f"the data of {name} is unusable: {verdict.mistake}"))
     if problems:
         raise UsageError("\n".join(problems))
+
+
+def _may_split_people(spec: TrainingSpec) -> bool:
+    """A second training must keep the first one's split, or it would test on learned records."""
+    if spec.recipe is None or spec.model.earlier is not None:
+        return False
+    return spec.recipe.data.hold_out is not None and not spec.recipe.data.no_person

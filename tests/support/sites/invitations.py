@@ -1,16 +1,21 @@
 """Writes manifests, and invites sites to them."""
 
-import argparse
+import atexit
 import contextlib
+import functools
 import io
+import json
 import re
+import shutil
+import tempfile
 from pathlib import Path
 
+import pytest
+
 from fedoperator.cli import main
-from fedoperator.cli.commands.init import document
 from fedoperator.client import manifest
 from fedoperator.protocol.joining import Invitation
-from fedtrain.contract.splitting import SplitResult, SplitShare
+lazy from tests.support.init_command import stay_in_process
 
 SEALABLE = """\
 apiVersion: fedtrain.dev/v1alpha1
@@ -31,36 +36,33 @@ def a_manifest(folder: Path, text: str = SEALABLE) -> Path:
     return folder / "federation.yaml"
 
 
-def a_project(folder, epsilon, recipe="TextClassification", *, tests=9, has_images=False):
-    """The manifest that `fedtrain init` writes, with `tests` test records at each participant."""
-    shares = [
-        SplitShare(name=name, branch=name, train=90, test=tests)
-        for name in ("leeds", "york", "hull")
-    ]
-    labels = {} if recipe == "SFT" else {"card": 1, "loan": 1}
-    result = SplitResult(
-        recipe=recipe,
-        shares=shares,
-        labels=labels,
-        roster="ab" * 16,
-        columns={},
-        multi_label=False,
-        is_english=True,
-        context=[],
-        is_plain_text=False,
-        answer_bytes=9,
-        record_bytes=99,
-        windows=0,
-        shared_people=0,
-        has_images=has_images,
-    )
-    flags = dict.fromkeys(
-        ("rounds", "steps", "epochs", "model", "name", "system_prompt", "no_alone")
-    )
-    options = argparse.Namespace(
-        files=[Path("tickets.csv")], epsilon=epsilon, one_record_per_person=bool(epsilon), **flags
-    )
-    return a_manifest(folder, document.render(result, document.choose(options, result, None)))
+def a_project(folder, epsilon, recipe="TextClassification"):
+    """Copy a project of `fedtrain init` for three branches to `folder`, and return its manifest."""
+    shutil.copytree(_write_project(epsilon, recipe).name, folder, dirs_exist_ok=True)
+    return folder / "federation.yaml"
+
+
+@functools.cache
+def _write_project(epsilon, recipe):
+    home = tempfile.TemporaryDirectory(prefix="fedtrain-project-")
+    atexit.register(home.cleanup)
+    folder = Path(home.name)
+    answers = {
+        "TextClassification": lambda n, text: {"text": text, "label": ("card", "loan")[n % 2]},
+        "TokenClassification": lambda n, text: {"text": text, "spans": [[16, 20, "product"]]},
+        "SFT": lambda n, text: {"prompt": text, "completion": f"It is in the post, as item {n}."},
+    }
+    with (folder / "tickets.jsonl").open("w") as file:
+        for n, branch in enumerate(["leeds", "york", "hull"] * 130):
+            record = answers[recipe](n, f"Where is it, my card that I have ordered on day {n}?")
+            print(json.dumps(record | {"branch": branch}), file=file)
+    words = ["init", str(folder / "tickets.jsonl"), "--split-by=branch", f"--out={folder}"]
+    if epsilon:
+        words += [f"--epsilon={epsilon}", "--one-record-per-person"]
+    with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stdout(io.StringIO()):
+        stay_in_process(patch)
+        assert main.main(words) == 0
+    return home
 
 
 def invite(file: Path, *words: str) -> dict[str, Invitation]:

@@ -20,10 +20,19 @@ from fedtrain.contract import find_facts
 from fedtrain.errors import DataError
 from fedtrain.privacy import accounting
 from fedtrain.recipes import catalog
-from fedtrain.recipes.data import DataOptions, Encoded, Encoder, Row, prepare_splits, remedies
+from fedtrain.recipes.data import (
+    DataOptions,
+    Encoded,
+    Encoder,
+    Row,
+    prepare_splits,
+    recurring_ids,
+    remedies,
+)
 from fedtrain.recipes.data.decoding import choose_codec
 from fedtrain.recipes.data.files import list_readable
 from fedtrain.recipes.data.formats import get_format
+from fedtrain.recipes.data.preparation import find_test_files
 from fedtrain.recipes.data.reader import Reader
 from fedtrain.recipes.data.record_types import Location
 
@@ -59,11 +68,14 @@ def check(
     private: bool | Mapping[str, float],
     command: remedies.Command,
     only_encodings: bool = False,
+    only_ids: bool = False,
 ) -> dict[str, str]:
     """Read all files of a recipe. Returns the `mistake` in them, or why they stay `unchecked`.
 
     Args:
         private: Whether there is a budget. With local noise, it holds the budget's `delta`.
+        only_encodings: Whether to look only for files that cannot be decoded.
+        only_ids: Whether to look only for people whom `holdOut` would put on both sides.
     """
     settings = catalog.find_reader(recipe).settings_class.parse(arguments, {})
     names_people = "patient" in dict(settings.columns)
@@ -81,6 +93,8 @@ def check(
             if only_encodings:
                 _check_encodings(Path(folder), options)
                 return {}
+            if only_ids:
+                return _check_ids(Path(folder), encoder.reader)
             training, _ = prepare_splits(
                 Path(folder), options, encoder, Path(cache), log=lines.append, workers=1
             )
@@ -101,6 +115,27 @@ def _check_people(people: int, delta: float) -> dict[str, str]:
     except ValueError as error:
         return {"mistake": str(error)}
     return {}
+
+
+def _check_ids(folder: Path, reader: Reader[Any, Any]) -> dict[str, str]:
+    options = reader.options
+    if "patient" in options.columns:
+        return {}
+    try:
+        if find_test_files(folder, options, reader):
+            return {}
+        column = recurring_ids.find_column(
+            [folder / name for name in sorted(list_readable(folder, options.files))],
+            lambda path: reader.read_file(path, reader.create_columns(), Location(path.name), []),
+            lambda path, columns: reader.files.read(path, columns, Location(path.name), []),
+            spared=options.columns.values(),
+        )
+    except (DataError, OSError) as error:  # A task will fail on the same file, if it must.
+        return {"unchecked": str(error)}
+    if column is None:
+        return {}
+    remedy = "name it in recipe.data.columns.patient, or else set recipe.data.noPerson to true"
+    return {"mistake": f"recipe.data.holdOut: {recurring_ids.describe(column)}; {remedy}"}
 
 
 def _check_encodings(folder: Path, options: DataOptions) -> None:

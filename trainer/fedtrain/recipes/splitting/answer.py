@@ -9,7 +9,7 @@ from typing import Any
 from fedtrain.contract import splitting
 from fedtrain.errors import FedtrainError
 from fedtrain.recipes.data import remedies
-from fedtrain.recipes.splitting.discovery import SplitError
+from fedtrain.recipes.splitting.discovery import SplitError, UnnamedPersonError
 
 
 def answer_request(folder: Path, work: Callable[[dict[str, Any]], Any]) -> int:
@@ -19,6 +19,8 @@ def answer_request(folder: Path, work: Callable[[dict[str, Any]], Any]) -> int:
         with remedies.for_command("init"):
             result = work(request)
         answer = result if isinstance(result, dict) else dataclasses.asdict(result)
+    except UnnamedPersonError as error:
+        answer = {"error": str(error), "person": error.column}
     except SplitError as error:
         answer = {"error": str(error), "flags": error.flags}
     except FedtrainError as error:

@@ -7,7 +7,7 @@ from typing import Any
 
 from fedoperator.api.exchange import MOST_KEPT
 from fedoperator.api.initial_model import split_round
-from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS
+from fedoperator.cli.commands import second_training
 from fedoperator.cli.commands.init.earlier_project import EarlierProject
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import join_first
@@ -33,14 +33,21 @@ def check_members(
         raise UsageError(f"--from: the roster has only {names}; keep these participants")
 
 
-def choose_tuning(options: argparse.Namespace, earlier: EarlierProject) -> dict[str, Any]:
-    """The earlier spec, changed by the flags for its length.
+def derive(earlier: EarlierProject) -> dict[str, Any]:
+    """The new manifest, still with the earlier data and members."""
+    start = str(earlier.run) if earlier.run else earlier.name
+    if earlier.round is not None:
+        start += f"@{earlier.round}"
+    elif split_round(start)[1] is not None:  # a folder whose name only looks like a round
+        start += "/"
+    return second_training.derive(earlier.document, start)
 
-    It loses the baseline Alone, which would start from the shared model, and so would not show how
-    a participant does without the federation.
-    """
-    spec: dict[str, Any] = copy.deepcopy(earlier.document["spec"])
-    spec.pop("suspend", None)
+
+def choose_tuning(
+    options: argparse.Namespace, earlier: EarlierProject, limits: Mapping[str, int]
+) -> dict[str, Any]:
+    """The derived spec, changed by the flags for its length, and with the new records' `limits`."""
+    spec: dict[str, Any] = derive(earlier)["spec"]
     spec["rounds"] = options.rounds or earlier.spec.rounds
     keeps_every_head = earlier.spec.keep.last > earlier.spec.rounds
     if keeps_every_head and spec["recipe"].get("freezeBase") and "keep" in spec:
@@ -48,11 +55,7 @@ def choose_tuning(options: argparse.Namespace, earlier: EarlierProject) -> dict[
     recipe, evaluation = spec["recipe"], spec.get("evaluation", {})
     if "every" in evaluation:
         evaluation["every"] = min(evaluation["every"], spec["rounds"])
-    if "Alone" in evaluation.get("baselines", ()):
-        evaluation["baselines"].remove("Alone")
-        if earlier.spec.shares_noise and earlier.spec.fine_tune is None:
-            for name in LOCAL_SETTINGS:
-                recipe.pop(name, None)
+    recipe |= limits
     if options.steps:
         recipe.pop("epochs", None)
         recipe["steps"] = options.steps
@@ -69,13 +72,7 @@ def build_spec(
 ) -> dict[str, Any]:
     """`tuning` with the data and the members of `fresh`, which is the spec of a first project."""
     spec = copy.deepcopy(dict(tuning))
-    start = str(earlier.run) if earlier.run else earlier.name
-    if earlier.round is not None:
-        start += f"@{earlier.round}"
-    elif split_round(start)[1] is not None:  # a folder whose name only looks like a round
-        start += "/"
-    base = spec["model"]["base"] | fresh["model"]["base"]
-    spec["model"] = {"base": base, "from": start}
+    spec["model"]["base"] |= fresh["model"]["base"]
     for key in ("columns", "oneRecordPerPatient"):
         spec["recipe"]["data"].pop(key, None)
     spec["recipe"] |= fresh["recipe"] | {"data": spec["recipe"]["data"] | fresh["recipe"]["data"]}
@@ -94,8 +91,10 @@ def build_spec(
     return spec
 
 
-def describe(result: SplitResult, earlier: EarlierProject) -> Iterator[str]:
-    """What carries over, and what has changed."""
+def describe(
+    result: SplitResult, earlier: EarlierProject, recipe: Mapping[str, Any]
+) -> Iterator[str]:
+    """What carries over, and what has changed. `recipe` is that of the new manifest."""
     model = "the result" if earlier.round is None else f"round {earlier.round}"
     if earlier.differences:
         yield f"The training starts from {model} of {earlier.run}, with that run's settings:"
@@ -119,6 +118,11 @@ def describe(result: SplitResult, earlier: EarlierProject) -> Iterator[str]:
         "New participants": [name for name in names if name not in earlier.spec.by_name],
         "No longer taking part": [name for name in earlier.spec.by_name if name not in names],
     }
+    changes["Limits for the new records"] = [
+        f"{name} {recipe[name]}"
+        for name in ("maxLength", "maxNewTokens")
+        if recipe.get(name) != earlier.recipe.get(name)
+    ]
     for title, items in changes.items():
         if items:
             yield f"{title}: {join_first(items, _MOST_SHOWN)}"

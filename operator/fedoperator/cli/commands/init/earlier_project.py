@@ -24,7 +24,7 @@ from fedoperator.rounds.model import continuation
 from fedoperator.rounds.observed import Problem
 from fedoperator.runtime.run_directory import RunDir
 from fedtrain.common import file_status
-from fedtrain.contract import normalize_label
+from fedtrain.contract import USUAL_LENGTH, normalize_label
 from fedtrain.contract.splitting import (
     DATA_FOLDER,
     FLAGS_FILE,
@@ -32,12 +32,13 @@ from fedtrain.contract.splitting import (
     MANIFEST,
     TEST_FILE,
     TRAIN_FILE,
+    EarlierLimits,
     EarlierSplit,
     SplitResult,
     WrittenData,
 )
 
-_LAYOUT_FLAGS = ("header", "separator", "each", "plain_text", "ids")
+_LAYOUT_FLAGS = ("header", "separator", "each", "plain_text", "ids", "no_person")
 _SPLITTING_FLAGS = ("split_by", "participants")
 
 
@@ -77,6 +78,13 @@ class EarlierProject:
     def recipe(self) -> Mapping[str, Any]:
         """As the manifest has it."""
         return dict(self.document["spec"]["recipe"])
+
+    @property
+    def limits(self) -> EarlierLimits:
+        return EarlierLimits(
+            max_length=self.recipe.get("maxLength", USUAL_LENGTH if self.spec.budget else None),
+            max_new_tokens=self.recipe.get("maxNewTokens"),
+        )
 
     @property
     def written_columns(self) -> dict[str, str]:
@@ -243,12 +251,16 @@ def record_flags(
 def inherit(given: argparse.Namespace, earlier: EarlierProject) -> argparse.Namespace:
     """The flags, completed with those of the earlier project. Raises UsageError."""
     options, recipe, spec = copy.copy(given), earlier.recipe, earlier.spec
+    if given.no_person and (person := earlier.written_columns.get("patient")):
+        raise UsageError(f"--no-person: {earlier.folder} has people in {person!r}; remove the flag")
     is_split = any(getattr(given, name) for name in _SPLITTING_FLAGS)
     for name in _LAYOUT_FLAGS if is_split else (*_LAYOUT_FLAGS, *_SPLITTING_FLAGS):
         if not getattr(given, name) and name in earlier.flags:
             setattr(options, name, earlier.flags[name])
     options.system_prompt = given.system_prompt or recipe.get("systemPrompt")
-    if not given.person:
+    if given.person:
+        options.no_person = given.no_person
+    else:
         options.one_record_per_person |= recipe["data"].get("oneRecordPerPatient", False)
     if given.model and os.path.isdir(given.model):
         options.model = os.path.realpath(given.model)

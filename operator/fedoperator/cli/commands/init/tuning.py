@@ -17,6 +17,8 @@ from fedtrain.contract import MOST_EPOCHS, RECIPES, SHARED_NOISE_ALONE_ROUNDS, R
 
 PRIVATE_RATE_ANNOTATION = "fedtrain.dev/private-rate"
 """The learning rate that `site invite --epsilon` writes, which does not know the model."""
+PRIVATE_LENGTH_ANNOTATION = "fedtrain.dev/private-length"
+"""The `maxLength` that it writes, because it does not know the records either."""
 
 _GENERATED_ANSWERS = 100
 """About how many test records SFT answers in an evaluation, at all participants together."""

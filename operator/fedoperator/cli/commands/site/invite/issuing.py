@@ -11,11 +11,13 @@ import pydantic
 
 from fedoperator.api.site import SiteInvitation, SiteSpec
 from fedoperator.api.training import TrainingSpec
+from fedoperator.cli.commands.init import run_settings
 from fedoperator.cli.commands.site.invite import certificates, summary, training_edits
 from fedoperator.client import cluster_fields, invited_sites, manifest
 from fedoperator.client.manifest import Manifest
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
+from fedoperator.local import earlier_run
 from fedoperator.protocol import keys
 from fedoperator.protocol.joining import Invitation
 from fedoperator.sites.gateway_url import parse_address
@@ -55,6 +57,8 @@ def _issue(edited: Manifest, options: argparse.Namespace, now: datetime) -> summ
     _revoke_sites(edited, options.remove, now)
     remarks = training_edits.edit(edited, options)
     edited.check(f"{options.to} would be invalid")
+    if options.earlier:
+        earlier_run.check(run_settings.parse_spec(edited.training))
 
     others = [name for name in _list_admitted(edited) if name not in tokens]
     is_first = old_ca != ca or not others
