@@ -95,7 +95,7 @@ def _list_variants(
     training: Training, party: Participant, folder: Path, others: Sequence[RunDir]
 ) -> list[Path]:
     """The scratches with a ledger whose participants have read this data folder in other runs."""
-    paths = []
+    paths: list[Path] = []
     for run in others:
         names = data_folders.list_readers(run, folder, party.name, training.name)
         paths += map(run.scratch, names)
