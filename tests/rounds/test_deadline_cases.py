@@ -299,7 +299,7 @@ RAISE = ": 40%; raise spec.quorum.deadline"
         (
             Case("Retrying Reported", task={"failure": "Counted", "not_before": at(14)}),
             "Counted",
-            UNSTARTED,
+            UNSTARTED.replace("running", "running again"),
         ),
         (
             at_site("Invited:SiteAway", task=AWAY_SINCE_4, quorum=FAIL),
