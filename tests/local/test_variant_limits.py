@@ -10,6 +10,7 @@ from fedoperator.cli.main import main
 from fedoperator.common.errors import UsageError
 from fedoperator.local import ledgers
 from fedtrain.privacy import ledger
+from tests.support.failing_disk import fail_to_inspect
 from tests.support.init_projects import finish, prepare_run
 from tests.support.sites.invitations import a_project
 
@@ -68,6 +69,13 @@ def test_a_variant_without_a_budget_gets_the_limit_that_refuses_it(project):
     set_limit(project / "out", 20)
     known, _ = start(project, "open", ["privacy=null", "strategy=null"])
     assert not known.allows_unbounded("any")
+
+
+def test_a_limit_on_a_failing_share_is_not_skipped(project, monkeypatch):
+    set_limit(project / "out", 20)
+    fail_to_inspect(monkeypatch, project / "out/scratch/leeds" / ledger.FOLDER / ledger.LIMIT_FILE)
+    with pytest.raises(UsageError, match="cannot be copied"):
+        start(project, "faster")
 
 
 def test_the_folder_decides_and_not_the_names(project, tmp_path):

@@ -8,7 +8,6 @@ about public data, so it only gets a warning.
 
 import contextlib
 import json
-import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -17,7 +16,8 @@ from fedoperator.api.participant import Participant
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.errors import UsageError
 from fedoperator.common.formatting import join_first
-from fedoperator.rounds.jobs.building import budget_settings
+from fedoperator.local import ledger_room
+from fedoperator.local.ledger_room import LIMIT_PATH, has_limit
 from fedoperator.runtime import data_folders, scratch
 from fedoperator.runtime.local_commands import Machine
 from fedoperator.runtime.run_directory import RunDir
@@ -26,12 +26,9 @@ from fedtrain.contract import MANIFEST_FILE, SCHEMA_FILE, read_global_history
 from fedtrain.contract.spending import list_spending, read_accepted
 from fedtrain.contract.splitting import MANIFEST
 from fedtrain.privacy import ledger
-from fedtrain.privacy.accounting import shares
-from fedtrain.privacy.ledger import gaps, room
-from fedtrain.privacy.ledger.shared import find_exceeded
+from fedtrain.privacy.ledger import gaps
 
 _MAX_FOLDERS = 3
-_LIMITS = f"scratch/*/{ledger.FOLDER}/{ledger.LIMIT_FILE}"
 
 
 def carry_over(training: Training, spec: TrainingSpec, machine: Machine) -> None:
@@ -43,16 +40,16 @@ def carry_over(training: Training, spec: TrainingSpec, machine: Machine) -> None
     if earlier is not None:
         _copy_earlier(training, spec, machine, earlier, others)
     folders = data_folders.find(spec, machine.claims, machine.scripts)
-    has_limits = any(any(run.root.glob(_LIMITS)) for run in others)  # Most runs can stop here.
-    for party in spec.parties:
-        own = scratch.locate(machine.folder, party.name, party.scratch, machine.claims)
-        if party.name in folders and (has_limits or _has_limit(own)):
-            variants = _list_variants(training, party, folders[party.name], others)
-            _copy_variants(training, party, variants, machine)
+    for party in (one for one in spec.parties if one.name in folders):
+        try:
+            _copy_variants(training, party, folders[party.name], machine, others)
+        except (ledger.LedgerError, OSError) as error:
+            what = f"the ledger of another run on the data of {party.name} cannot be copied"
+            raise UsageError(f"privacy: {what}: {error}; restore it") from error
     if training.status.started_at is None and spec.budget is not None:
         if earlier is not None:
             _check_ledgers(training, spec, machine)
-        _check_room(training, spec, machine)
+        ledger_room.check(training, spec, machine)
     data_folders.record(machine.folder, folders)
 
 
@@ -91,36 +88,26 @@ def _import_all(sources: Iterable[Path], own: Path, limit: ledger.Limit | None) 
         ledger.set_limit(own, limit.epsilon, limit.delta)
 
 
-def _list_variants(
-    training: Training, party: Participant, folder: Path, others: Sequence[RunDir]
-) -> list[Path]:
-    """The scratches with a ledger whose participants have read this data folder in other runs."""
-    paths: list[Path] = []
+def _copy_variants(
+    training: Training, party: Participant, folder: Path, machine: Machine, others: Sequence[RunDir]
+) -> None:
+    """Copy the ledgers of the other runs on a data `folder`, if the owner has set a limit in any of
+    them or in this run. Raises UsageError, LedgerError and OSError."""
+    is_limited = has_limit(
+        scratch.locate(machine.folder, party.name, party.scratch, machine.claims)
+    )
+    homes = (run.root / "scratch" for run in others)
+    if not (is_limited or any(file_status.list_folders_with(one, LIMIT_PATH) for one in homes)):
+        return  # without reading all those runs
+    variants: list[Path] = []
     for run in others:
         names = data_folders.list_readers(run, folder, party.name, training.name)
-        paths += map(run.scratch, names)
-    return [path for path in paths if file_status.is_dir(path / ledger.FOLDER)]
-
-
-def _copy_variants(
-    training: Training, party: Participant, variants: Sequence[Path], machine: Machine
-) -> None:
-    """Copy these ledgers if the owner has set a limit in any of them, or in this run's."""
-    own = scratch.locate(machine.folder, party.name, party.scratch, machine.claims)
-    limited = [path for path in variants if _has_limit(path)]
-    if not (limited or (variants and _has_limit(own))):
-        return
-    try:
+        variants += map(run.scratch, names)
+    limited = list(filter(has_limit, variants))
+    if is_limited or limited:
         _follow_claim(training, party, limited, machine, "privacy")
         own = scratch.create(machine.folder, party.name, party.scratch, machine.claims)
         _import_all(variants, own, ledger.read(own).own_limit)
-    except (ledger.LedgerError, OSError) as error:
-        what = f"the ledger of another run on the data of {party.name} cannot be copied"
-        raise UsageError(f"privacy: {what}: {error}; restore it") from error
-
-
-def _has_limit(folder: Path) -> bool:
-    return file_status.exists(folder / ledger.FOLDER / ledger.LIMIT_FILE)
 
 
 def _follow_claim(
@@ -177,53 +164,7 @@ def _check_ledgers(training: Training, spec: TrainingSpec, machine: Machine) -> 
             "spec.model.from: the epsilon of this training adds to what its participants have "
             "already spent; choose a limit for all trainings together"
         )
-        raise _ask_for_limits(problem, unlimited)
-
-
-def _check_room(training: Training, spec: TrainingSpec, machine: Machine) -> None:
-    """Raises UsageError if an owner's limit has no room for the training."""
-    full, totals = [], []
-    for party in () if spec.only_evaluates else spec.participants:
-        own = scratch.locate(machine.folder, party.name, party.scratch, machine.claims)
-        if not _has_limit(own):
-            continue
-        try:
-            known = ledger.read(own)
-            limit = _find_full_limit(training, known)
-        except (ledger.LedgerError, ValueError, OSError) as error:
-            raise UsageError(f"privacy: the limit of {party.name} is unusable: {error}") from error
-        if limit is not None:
-            spent = ledger.format_epsilon(known.epsilon(limit.delta))
-            totals.append(f"{party.name} has spent {spent} of {limit.epsilon:g}")
-            full.append(own)
-    if full:
-        problem = (
-            "spec.privacy.budget: the limit for all trainings on the same data has no room for "
-            f"this one ({join_first(totals, 5)}); lower its epsilon, or have the owner raise the "
-            "limit"
-        )
-        raise _ask_for_limits(problem, full)
-
-
-def _find_full_limit(training: Training, known: ledger.Ledger) -> ledger.Limit | None:
-    """Raises ValueError if no noise suits the budget."""
-    spec, budget = training.spec, budget_settings(training.spec)
-    assert budget is not None
-    if not spec.shares_noise:
-        wanted = ledger.Limit(epsilon=budget["epsilon"], delta=budget["delta"])
-        return room.find_full_limit(known, training.uid, wanted)
-    share = shares.compute_share(budget, spec.sample_rate, minimum=2, colluders=1)  # as any roster
-    spent = room.list_spent_by_others(known, training.uid)
-    planned = (share.noise, share.rate, budget["rounds"])
-    return find_exceeded([*spent, planned], known.limits_for(training.uid))
-
-
-def _ask_for_limits(problem: str, folders: Iterable[Path]) -> UsageError:
-    """The training would otherwise fail with BudgetSpent, and use up its --out."""
-    lines = [f"{problem}, and rerun the same command:"]
-    for folder in folders:
-        lines.append(f"  fedtrain privacy limit EPSILON --folder {shlex.quote(str(folder))}")
-    return UsageError("\n".join(lines))
+        raise ledger_room.ask_for_limits(problem, unlimited)
 
 
 def find_uncounted(training: Training, spec: TrainingSpec, machine: Machine) -> Iterator[str]:
