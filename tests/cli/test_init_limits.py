@@ -37,9 +37,9 @@ def test_an_answer_counts_even_if_the_sample_and_the_longest_record_miss_it(init
         row["prompt"] += "x" * 200
     rows[1501]["completion"] = "7" * 90
     Path("pairs.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
-    Path("test.jsonl").write_text('{"prompt": "Another case", "completion": "a"}\n')
+    Path("test.jsonl").write_text(json.dumps({"prompt": "Another case", "completion": "7" * 400}))
     init("pairs.jsonl", "--participants=1", "--test=test.jsonl")
-    assert read_recipe()["maxNewTokens"] > 90
+    assert 90 < read_recipe()["maxNewTokens"] < 400, "and no test answer counts"
 
 
 def test_answers_that_leave_prompts_no_room_are_pointed_out(init):

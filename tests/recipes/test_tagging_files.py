@@ -362,6 +362,12 @@ def test_only_the_owner_is_warned_of_an_unused_id(load, name, key, content):
     assert not any(key in line or "person's ID" in line for line in load.log)
 
 
+def test_a_trial_warns_of_an_id_that_hold_out_would_ignore(load):
+    records = lines([{"tokens": [f"a{n}"], "tags": ["O"], "mrn": n // 2} for n in range(20)])
+    load("a.jsonl", records, for_owner=True, hold_out=0.2)
+    assert any('--person "mrn"' in line for line in load.log)
+
+
 @pytest.mark.promise
 def test_the_owner_is_warned_that_documents_count_as_people_whatever_their_comments(load):
     load("a.conll", letters("patient_age"), for_owner=True, **PRIVATE)

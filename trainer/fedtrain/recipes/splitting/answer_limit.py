@@ -10,6 +10,7 @@ from fedtrain.contract import splitting
 from fedtrain.recipes.data import IGNORED, TokenDataset
 from fedtrain.recipes.data.cache import split_record
 from fedtrain.recipes.data.reader import Content
+from fedtrain.recipes.data.remedies import mark_warning
 from fedtrain.recipes.splitting.readers import ContentReader
 
 _BATCH = 1000
@@ -56,13 +57,23 @@ def _read_answers(reader: ContentReader, folder: Path) -> Iterator[str]:
                 yield content.answer
 
 
-def choose_limit(longest: Longest, length: int, *, is_separate: bool) -> int:
+def choose_limit(longest: Longest, context: int, *, is_separate: bool) -> int:
     """The longest answer and a quarter, since new ones may be longer, if the model has the room.
 
     Args:
-        length: The most tokens that a record can have.
+        context: The most tokens that the model reads.
         is_separate: Whether prompts have an encoder. Otherwise they are shortened to make room for
-            the answer, but by no more than half of `length`.
+            the answer, but by no more than half of a record's tokens.
     """
+    length = min(context, splitting.LONGEST)
     room = length if is_separate else max(length - longest.prompt, length // 2)
     return min(longest.answer * 5 // 4 + _SPARE_TOKENS, room)
+
+
+def warn_of_cut(longest: Longest, limit: int | None) -> Iterator[str]:
+    if limit is not None and limit < longest.answer:
+        yield mark_warning(
+            f"the longest answer has {longest.answer:,} tokens, but maxNewTokens is only "
+            f"{limit:,}, so that prompts still fit; shorten such answers, or raise maxNewTokens "
+            "and maxLength"
+        )
