@@ -7,7 +7,7 @@ import transformers
 
 from fedtrain import export
 from fedtrain.aggregation.storage.checkpoint_import import import_model
-from fedtrain.contract import EVALUATE_ONLY, ImportTask, ModelRef
+from fedtrain.contract import EVALUATE_ONLY, ImportTask, ModelRef, select_scores
 from fedtrain.errors import ContractError
 from tests.support.recipes.classifier import (
     LABELS,
@@ -31,10 +31,10 @@ def give_head(site, labels):
 
 
 def evaluate(site, *words, labels=LABELS, number=0):
-    """The metrics under a command that names no files to train on."""
+    """The scores under a command that names no files to train on."""
     site.words = ["--test-files=test.jsonl", f"--labels={json.dumps(labels)}", EVALUATE_ONLY]
     site.run(task := site.exchange.evaluate(round=number), words=words)
-    return site.exchange.receipt(task).metrics
+    return select_scores(site.exchange.receipt(task).metrics)
 
 
 @pytest.mark.parametrize("head", [None, ["w10", "w11", "other"], ["w10", "w11"]])
