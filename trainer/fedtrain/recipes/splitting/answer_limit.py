@@ -74,6 +74,6 @@ def warn_of_cut(longest: Longest, limit: int | None) -> Iterator[str]:
     if limit is not None and limit < longest.answer:
         yield mark_warning(
             f"the longest answer has {longest.answer:,} tokens, but maxNewTokens is only "
-            f"{limit:,}, so that prompts still fit; shorten such answers, or raise maxNewTokens "
-            "and maxLength"
+            f"{limit:,}, for lack of room; shorten such answers, or raise maxNewTokens and "
+            "maxLength if the model allows"
         )
