@@ -135,6 +135,11 @@ def is_finished(job: View) -> bool:
     return any(_final_conditions(job))
 
 
+def has_failed(job: View) -> bool:
+    failed, _ = _final_conditions(job)
+    return failed is not None
+
+
 def is_ready(job: View) -> bool:
     """Whether all pods run or have succeeded; one shard may finish before another starts."""
     status = job.get("status") or {}

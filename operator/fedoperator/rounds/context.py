@@ -33,6 +33,7 @@ class Context:
         watching_since, pauses, restarted_at, sites: as in `Observed`.
         has_queue: whether Kueue manages any Job in this cluster.
         is_room_taken: whether a participant's Job runs in this cluster, and will free resources.
+        last_hub: the newest of the hubs' Jobs, also if it has ended.
         in_line: the roles and participants that `fedtrain run` will start once others have ended.
     """
 
@@ -48,6 +49,7 @@ class Context:
     sites: Mapping[str, SiteStatus] | None = None
     has_queue: bool = False
     is_room_taken: bool = False
+    last_hub: WorkloadStatus | None = None
     in_line: frozenset[tuple[Role, str]] = frozenset()
 
     @property

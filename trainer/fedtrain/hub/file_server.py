@@ -57,7 +57,9 @@ class FileServerProcess:
     def explain_exit(self) -> FedtrainError:
         """Why the server has ended, once `child.pipe` is readable."""
         if self.child.read():
-            return ExchangeError("ExchangeFull", "an upload has filled the exchange volume")
+            return ExchangeError(
+                "ExchangeFull", "an upload has filled the exchange volume; enlarge it"
+            )
         return TryAgain("FileServerDied", "the hub's file server has ended")
 
 
@@ -73,7 +75,7 @@ class _Server(ThreadingTCPServer):
         self.keys = keys
 
     def serve_until_full(self) -> bytes:
-        """A full volume ends the hub. The next one then blocks the training until there is room,
+        """A full volume ends the hub. The operator then blocks the training until there is room,
         and meanwhile the participants keep their updates, and no deadline runs."""
         self.serve_forever()
         return b"full"

@@ -14,7 +14,7 @@ from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.rounds.attempts import retry
 from fedoperator.rounds.context import Context
-from fedoperator.rounds.model import model_fetch
+from fedoperator.rounds.model import dead_hub, model_fetch
 from fedoperator.rounds.observed import HUB
 from fedtrain.contract import Role
 
@@ -54,6 +54,7 @@ def request(
     tasks = [r.status.prepare for r in rounds]
     if context.spec.suspend or any(task is not None and task.is_open for task in tasks):
         return rnd
+    rnd = dead_hub.record_failure(context, rnd)
     prepare = rnd.status.prepare
     again = TaskStatus() if prepare is None else retry.reinvite(prepare)
     # If the hub is gone, back off before the next `prepare`, unless the spec was edited.
