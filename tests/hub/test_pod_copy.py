@@ -1,6 +1,5 @@
 """A pod copies its inputs from the hub, and sends it its result, whatever happens to either."""
 
-import json
 import os
 import signal
 import subprocess
@@ -9,36 +8,11 @@ from dataclasses import replace
 import pytest
 
 from fedtrain import contract
-from fedtrain.contract import Exit, Message, ModelRef, Role
+from fedtrain.contract import Exit, Message, Role
 from fedtrain.files import base_model
-from tests.support.served import ServingHub, a_task, wait_until
+from tests.support.served import SCRIPT, ServingHub, a_task, finish, initialize, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.real_python, pytest.mark.linux]
-
-SCRIPT = """
-import os, time
-import numpy as np
-from fedtrain import rounds
-
-model = {"w": np.zeros(100_000, np.float32)}
-for rnd in rounds(model):
-    with open(os.path.expanduser("~/trained"), "a") as file:
-        file.write(str(rnd.number))
-    while os.path.exists(os.path.expanduser("~/closed")):
-        time.sleep(0.02)
-    model["w"] += 1
-    rnd.submit(samples=1)
-    open(os.path.expanduser("~/submitted"), "w").close()
-"""
-
-
-def finish(pod):
-    try:
-        output = pod.communicate(timeout=120)[0]
-    finally:
-        pod.kill()
-    print(output)
-    return pod.returncode
 
 
 @pytest.fixture
@@ -46,15 +20,6 @@ def hub(tmp_path):
     made = ServingHub(tmp_path)
     yield made
     made.kill()
-
-
-def initialize(hub, **variables):
-    """Let north make the initial model, and open its task of round 1."""
-    hub.open(init := a_task(role=Role.INIT))
-    assert finish(hub.launch(init, SCRIPT, **variables)) == Exit.OK
-    digest = json.loads((hub.root / init.output / contract.MANIFEST_FILE).read_text())["digest"]
-    hub.open(task := a_task(model=ModelRef(path=init.output, digest=digest)))
-    return task, hub.folder / "north-scratch"
 
 
 def finish_without_hub(hub, task, scratch, **variables):

@@ -20,7 +20,7 @@ from typing import Any
 
 from devcluster.ports import free_ports
 from fedtrain import contract
-from fedtrain.contract import ModelRef, ParticipantTask, PrepareTask, Role
+from fedtrain.contract import Exit, ModelRef, ParticipantTask, PrepareTask, Role
 from tests.support import stopping
 from tests.support.hub_connections import End
 from tests.support.hub_process import TOKEN, TRAINER
@@ -150,6 +150,41 @@ class ServingHub:
         if self.process.poll() is None:
             os.killpg(self.process.pid, signal.SIGKILL)
         self.process.wait()
+
+
+SCRIPT = """
+import os, time
+import numpy as np
+from fedtrain import rounds
+
+model = {"w": np.zeros(100_000, np.float32)}
+for rnd in rounds(model):
+    with open(os.path.expanduser("~/trained"), "a") as file:
+        file.write(str(rnd.number))
+    while os.path.exists(os.path.expanduser("~/closed")):
+        time.sleep(0.02)
+    model["w"] += 1
+    rnd.submit(samples=1)
+    open(os.path.expanduser("~/submitted"), "w").close()
+"""
+
+
+def finish(pod):
+    try:
+        output = pod.communicate(timeout=120)[0]
+    finally:
+        pod.kill()
+    print(output)
+    return pod.returncode
+
+
+def initialize(hub, **variables):
+    """Let north make the initial model, and open its task of round 1."""
+    hub.open(init := a_task(role=Role.INIT))
+    assert finish(hub.launch(init, SCRIPT, **variables)) == Exit.OK
+    digest = json.loads((hub.root / init.output / contract.MANIFEST_FILE).read_text())["digest"]
+    hub.open(task := a_task(model=ModelRef(path=init.output, digest=digest)))
+    return task, hub.folder / "north-scratch"
 
 
 def _run_served() -> None:
