@@ -241,3 +241,10 @@ def test_an_earlier_update_is_not_offered_for_ever_to_a_hub_without_its_task(
     files = write_output(tmp_path / "output", a_task(), 10)
     with pytest.raises(DataError, match="no open task"):
         FileClient("north", patience=0.2).upload(a_task().output, files)
+
+
+@pytest.mark.parametrize(("left", "copied"), [(b"WEI", b"WEIghts"), (b"much too long", b"weights")])
+def test_a_broken_download_continues_where_it_stopped(hub, tmp_path, monkeypatch, left, copied):
+    (tmp_path / f"{contract.TEMPORARY_PREFIX}model.safetensors").write_bytes(left)
+    connect(hub, monkeypatch).download("global/0/1", tmp_path)
+    assert (tmp_path / "model.safetensors").read_bytes() == copied

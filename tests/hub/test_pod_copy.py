@@ -138,7 +138,7 @@ def test_a_resident_script_gets_past_submit_and_reports_only_what_the_hub_has(hu
     assert (scratch / "trained").read_text() == "1"
 
 
-def test_a_base_model_is_copied_once_repaired_and_replaced(hub):
+def test_a_base_model_is_copied_once_and_repaired(hub):
     def train(attempt):
         again = a_task(attempt=attempt, model=task.model)
         hub.open(again, first=attempt)
@@ -148,13 +148,29 @@ def test_a_base_model_is_copied_once_repaired_and_replaced(hub):
 
     copies = {contract.COPY_BASE_ENV: "1"}
     hub.put("base/hub/model.safetensors", b"base")
-    task, scratch = initialize(hub, **copies)
+    task, scratch = initialize(hub, **copies, FEDTRAIN_COPIES=str(hub.folder / "own"))
     copy = train(1)
     assert copy.parent.name == base_model.compute_digest(hub.root / "base/hub")[-16:]
     before = copy.stat().st_mtime_ns
     assert train(2).stat().st_mtime_ns == before
     copy.write_bytes(b"bAse")
     assert train(3).read_bytes() == b"base"
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(("room", "stays"), [("2g", True), ("100m", False)])
+def test_another_trainings_base_model_stays_while_there_is_room(hub, room, stays):
+    copies = {contract.COPY_BASE_ENV: "1"}
+    hub.put("base/hub/model.safetensors", b"base")
+    task, _ = initialize(hub, **copies)
+    (home := hub.folder / "copies").mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={room}", "tmpfs", home], check=True)
+    try:
+        (other := home / "bases/other").mkdir(parents=True)
+        assert finish(hub.launch(task, SCRIPT, **copies, FEDTRAIN_COPIES=str(home))) == Exit.OK
+        assert other.exists() == stays
+    finally:
+        subprocess.run(["umount", "--lazy", home], check=True)
 
 
 def test_a_model_that_the_hub_lacks_fails_the_task_as_on_a_mounted_volume(hub):

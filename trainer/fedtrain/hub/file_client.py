@@ -8,7 +8,7 @@ import os
 import shutil
 import ssl
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from http import HTTPStatus
 from http.client import HTTPException, HTTPResponse, HTTPSConnection
 from pathlib import Path
@@ -73,6 +73,14 @@ class FileClient:
 
         self._retry(download_once)
 
+    def measure(self, folder: str) -> int:
+        """The bytes of a folder's files."""
+        return sum(self._retry(lambda: self._list(folder)).values())
+
+    def read(self, path: str) -> bytes:
+        """A small file, which is empty if the hub lacks it."""
+        return self._retry(lambda: self._request("GET", path).read())
+
     def upload(self, folder: str, files: Sequence[Path]) -> None:
         """Send an output, whose receipt must come last, unless the hub has published it."""
 
@@ -98,27 +106,37 @@ class FileClient:
         return json.loads(body) if response.status == HTTPStatus.OK else {}
 
     def _download_file(self, path: str, target: Path, sync: bool) -> None:
-        response = self._request("GET", path)
+        """Continue whatever an earlier try has left. A digest covers each large file."""
         publication.make_folder(target.parent)
         partial = target.with_name(f"{contract.TEMPORARY_PREFIX}{target.name}")
-        with partial.open("wb") as file:
+        with partial.open("ab") as file:
+            response = self._request("GET", path, headers={"Range": f"bytes={file.tell()}-"})
+            if response.status != HTTPStatus.PARTIAL_CONTENT:
+                file.truncate(0)
             shutil.copyfileobj(response, file, _BLOCK)
-            if response.status != HTTPStatus.OK or response.length:
+            if response.status == HTTPStatus.NOT_FOUND or response.length:
                 raise HTTPException(f"the download of {path} broke off")
             if sync:
                 file.flush()
                 publication.sync(file)
         partial.replace(target)
 
-    def _request(self, method: str, path: str, file: IO[bytes] | None = None) -> HTTPResponse:
-        """The response if it is OK or NOT_FOUND. Raises HTTPException if a retry may help."""
+    def _request(
+        self,
+        method: str,
+        path: str,
+        file: IO[bytes] | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> HTTPResponse:
+        """The response to a success or NOT_FOUND. Raises HTTPException if a retry may help."""
         if self._connection.sock is None:
             self._connection.connect()
         self._connection.sock.settimeout(_SILENCE)
-        headers = {"Content-Length": str(os.fstat(file.fileno()).st_size)} if file else {}
-        self._connection.request(method, f"/{quote(path)}", file, headers)
+        if file is not None:
+            headers = {"Content-Length": str(os.fstat(file.fileno()).st_size)}
+        self._connection.request(method, f"/{quote(path)}", file, headers or {})
         response = self._connection.getresponse()
-        if response.status in (HTTPStatus.OK, HTTPStatus.NOT_FOUND):
+        if response.status in (HTTPStatus.OK, HTTPStatus.PARTIAL_CONTENT, HTTPStatus.NOT_FOUND):
             return response
         why = response.read().decode(errors="replace")
         is_refused = response.status in (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN)
@@ -129,13 +147,12 @@ class FileClient:
             raise DataError("FileRefused", f"the hub refuses {path}: {why}")
         raise HTTPException(why or response.reason)
 
-    def _retry(self, transfer: Callable[[], object], until: float = math.inf) -> None:
+    def _retry[T](self, transfer: Callable[[], T], until: float = math.inf) -> T:
         hub, last = self._connection, ""
         for delay in backoff.delays(0.05, 5.0):
             try:
                 with contextlib.closing(hub):
-                    transfer()
-                    return
+                    return transfer()
             except (OSError, HTTPException) as error:
                 is_disk = type(error) is OSError and error.errno in _DISK_ERRORS
                 if is_disk or getattr(error, "filename", None):
@@ -146,3 +163,4 @@ class FileClient:
                     last = str(error)
                     log(f"cannot transfer files with the hub: {last}; retrying")
             time.sleep(delay)
+        raise AssertionError("the delays never end")

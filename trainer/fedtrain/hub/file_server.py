@@ -129,7 +129,12 @@ class _Handler(BaseHTTPRequestHandler):
             self._answer(HTTPStatus.FORBIDDEN, str(error))
         else:
             with source:
-                self._send_headers(HTTPStatus.OK, size)
+                wanted = re.fullmatch(r"bytes=(\d{1,18})-", self.headers.get("Range", ""))
+                start = int(wanted[1]) if wanted and int(wanted[1]) < size else 0
+                source.seek(start)
+                self._send_headers(
+                    HTTPStatus.PARTIAL_CONTENT if start else HTTPStatus.OK, size - start
+                )
                 shutil.copyfileobj(source, self.wfile, _BLOCK)
 
     def do_PUT(self) -> None:

@@ -9,6 +9,7 @@ holds a shared lock in each folder that it uses, so that others can remove the r
 import fcntl
 import json
 import os
+import shutil
 import signal
 import uuid
 from collections.abc import Iterator
@@ -25,6 +26,10 @@ from fedtrain.log import log
 lazy from fedtrain.hub.file_client import FileClient
 
 _IN_USE, _TRANSFER = ".in-use", ".transfer"
+
+_MODELS_OF_ROOM, _SPARE_BYTES = 10, 2**30
+"""What a task may need besides its base model: two global models, an update, two checkpoints with
+AdamW's moments and its state, and then some room for its tokens."""
 
 
 @contextmanager
@@ -88,30 +93,44 @@ def _prepare(task: ParticipantTask, home: Path, held: ExitStack) -> None:
     training = contract.training_folder(task.training, task.uid)
     root = home / "pods" / f"{training}.{uuid.uuid4().hex}"
     os.environ[ROOT_ENV] = str(root)
+    client = FileClient(task.participant)
+    client.wait_for_contact()
+    # Other trainings' pods need this lock too, so nothing waits for the hub while it is held.
     with _lock(home):
-        FileClient(task.participant).wait_for_contact()
         held.callback(_tidy_up, root)  # after the lock has gone, because NFS keeps an open file
         unused = _use_folder(root, held)
         for other in unused:
             _tidy_up(other)
+    if os.environ.get(contract.COPY_BASE_ENV):
+        _prepare_base(task, client, home, held)
+    with _lock(root):
         finished_update.record_inputs(root)
-        pull(task)
+    pull(task)
+    with _lock(home):
         for other in unused:
             if other.stem == training and _is_settled(finished_update.find_note(other), task):
                 publication.remove(other)
-        if os.environ.get(contract.COPY_BASE_ENV):
-            digest = task.base or _read_base_digest(task, root)
-            base = home / "bases" / (digest[-16:] if digest else training)
-            for other in _use_folder(base, held):
-                publication.remove(other)
-            _pull_base(FileClient(task.participant), base, digest)
-            os.environ[contract.BASE_ENV] = str(base)
         Path.home().joinpath(contract.COPIED_FILE).touch()
 
 
-def _read_base_digest(task: ParticipantTask, root: Path) -> str | None:
-    manifest = task.input and publication.read_receipt(root / task.input, contract.MANIFEST_FILE)
-    return contract.parse_digest(json.loads(manifest or "{}").get("base_model"))
+def _prepare_base(task: ParticipantTask, client: FileClient, home: Path, held: ExitStack) -> None:
+    """Copy the base model. Those of other trainings stay while there is room."""
+    manifest = task.input and client.read(f"{task.input}/{contract.MANIFEST_FILE}")
+    digest = task.base or contract.parse_digest(json.loads(manifest or "{}").get("base_model"))
+    name = digest[-16:] if digest else contract.training_folder(task.training, task.uid)
+    base = home / "bases" / name
+    model_bytes = client.measure(task.input) if task.input else 0
+    needed = client.measure(contract.SERVED_BASE) + _MODELS_OF_ROOM * model_bytes + _SPARE_BYTES
+    with _lock(home):
+        unused = _use_folder(base, held)
+        os.utime(base)
+        needed -= sum(file.stat().st_size for file in base.rglob("*"))
+        for other in sorted(unused, key=lambda folder: folder.stat().st_mtime):
+            if shutil.disk_usage(home).free < needed:
+                publication.remove(other)
+    with _lock(base):
+        _pull_base(client, base, digest)
+    os.environ[contract.BASE_ENV] = str(base)
 
 
 def _pull_base(client: FileClient, folder: Path, digest: str | None) -> None:
