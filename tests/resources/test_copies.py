@@ -74,7 +74,7 @@ def test_members_reach_the_file_server_and_the_claim_is_a_disk():
     assert objects[-1]["spec"]["accessModes"] == ["ReadWriteOnce"]
 
 
-def test_a_copy_without_scratch_has_the_room_of_the_claims_that_it_copies():
+def test_a_copy_without_scratch_has_room_for_the_claim_of_its_base_model():
     workloads = play(model=BASE, exchange={"claimName": "exchange", "access": "Served"})
     assert find_copy(build_pod(workloads[Role.TRAIN, "north"])) is None
 
@@ -83,8 +83,8 @@ def test_a_copy_without_scratch_has_the_room_of_the_claims_that_it_copies():
         return find_copy(build_pod(workloads[Role.TRAIN, "south"], **known))
 
     disk = find("1Gi", "20Gi", storageClassName="fast")["ephemeral"]["volumeClaimTemplate"]["spec"]
-    assert disk == a_claim(21 * 2**30, storageClassName="fast")["spec"]
-    assert "emptyDir" in find("1Gi", "2Gi", storageClassName="fast")
+    assert disk == a_claim(22 * 2**30 + 5632, storageClassName="fast")["spec"]
+    assert "emptyDir" in find("1Gi", "500Mi", storageClassName="fast")
     assert "emptyDir" in find("1Gi", "20Gi", storageClassName="")  # nothing would provide a disk
 
 

@@ -11,6 +11,7 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.forecast import file_sizes, transfers
 from fedoperator.forecast.file_sizes import ModelSize
 from fedoperator.forecast.model_shape import ModelShape
+from fedoperator.resources import copies
 
 _MOMENTS = 2
 _CACHE_PER_BYTE_OF_TEXT = 2
@@ -27,6 +28,7 @@ class SiteCosts:
 
     Attributes:
         scratch: the peak on the scratch volume, with copies from the hub, without the token cache.
+        disks, disk: how many participants' pods get a temporary disk for their copy, and its size.
         checkpoint, optimizer: the size of one checkpoint, and of one optimizer state that is kept.
         models: the peak of the global models, patches and updates that a site holds.
         base: the base model's files, if they are in 16 bits.
@@ -36,6 +38,8 @@ class SiteCosts:
     """
 
     scratch: int
+    disks: int
+    disk: int
     checkpoint: int
     optimizer: int
     models: int | None
@@ -76,12 +80,19 @@ def estimate_site(
             copied = shape.count_parameters(with_head=True)  # Loading widens the whole model.
         rank_memory = _PROCESS_BYTES + 4 * copied
         host_memory = ranks * rank_memory
+    disks = disk = 0
     if spec.exchange.is_served:
         # An evaluation may overlap the next round, and have its own copy of the global model.
         update = max(file_sizes.update_bytes(model, spec, one) for one in spec.participants)
-        scratch += 2 * whole + update + ((base or 0) if spec.model.base else 0)
+        copied_base = (base or 0) if spec.model.base else 0
+        scratch += 2 * whole + update + copied_base
+        disk = copies.measure_copy(whole, copied_base)
+        if disk > copies.NODE_DISK_LIMIT:
+            disks = sum(not one.has_scratch for one in spec.participants)
     return SiteCosts(
         scratch=scratch if has_scratch else 0,
+        disks=disks,
+        disk=disk,
         checkpoint=checkpoint if has_scratch else 0,
         optimizer=optimizer,
         models=models,

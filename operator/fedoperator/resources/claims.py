@@ -49,6 +49,12 @@ def list_mounted(pod: View) -> list[str]:
     return [source["claimName"] for source in sources if source]
 
 
+def list_temporary(job: View) -> list[View]:
+    """The volumes of a Job's pods for which Kubernetes makes a claim."""
+    volumes = job["spec"].get("template", {}).get("spec", {}).get("volumes") or ()
+    return [volume for volume in volumes if "ephemeral" in volume]
+
+
 def find_exchange(pod: View) -> str | None:
     """The claim of the exchange volume, if a training's pod mounts that."""
     volumes = [volume for volume in pod["volumes"] if volume["name"] == "exchange"]

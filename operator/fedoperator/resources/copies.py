@@ -16,8 +16,12 @@ from fedtrain import contract
 _COPY_MOUNT, _KEYS_MOUNT = f"{contract.MOUNT}/copy", "/keys"
 _KEY = "key"
 
-_NODE_DISK_LIMIT = 10 * 2**30
-"""A larger copy gets a disk of its own, because it could get the pod evicted from its node."""
+NODE_DISK_LIMIT = 2**30
+"""A larger copy gets a disk of its own, because it could get the pod evicted from its node. This is
+what GKE Autopilot allows a pod that requests nothing, and Kueue might not admit a request."""
+
+_COPIED_MODELS = 5
+"""A resident pod has two global models and an update, and SCAFFOLD's state may double two."""
 
 _HAS_COPIED = f"import os; os.stat('/tmp/{contract.COPIED_FILE}')"
 PROBE: Object = {
@@ -99,25 +103,43 @@ def add_hub_volumes(workload: Workload, volumes: list[Object], mounts: list[Obje
 
 
 def add_copy_volume(workload: Workload, volumes: list[Object], mounts: list[Object]) -> None:
-    """Give a pod without a scratch claim as much room as the claims that it copies from."""
+    """Give a pod without a scratch claim room for its copy."""
     if _has_scratch(workload):
         return
     training, trainer = workload.training, workload.trainer
     assert trainer is not None, "only participants have copies"
     exchange = workload.claims.get(training.spec.exchange.claim_for(training.name))
-    base = workload.claims.get(workload.base.claim_name) if workload.base else None
-    sources = [exchange, base] if copies_base(workload) else [exchange]
-    size = sum(claims.get_size(claim) for claim in sources if claim is not None)
+    size = _measure_own_copy(workload, exchange)
     storage_class = exchange["spec"].get("storageClassName") if exchange else None
     # A new disk needs fsGroup, which a pod that writes to a user's claim does not get.
     writes = any(one.persistent_volume_claim and not one.read_only for one in trainer.volumes or ())
     source: Object = {"emptyDir": {}}
-    if size > _NODE_DISK_LIMIT and storage_class and not writes:
-        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": int(size)}}}
+    if size > NODE_DISK_LIMIT and storage_class and not writes:
+        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}
         template = {"spec": spec | {"storageClassName": storage_class}}
         source = {"ephemeral": {"volumeClaimTemplate": template}}
     volumes.append({"name": "copy", **source})
     mounts.append({"name": "copy", "mountPath": _COPY_MOUNT})
+
+
+def measure_copy(model: int, base: int) -> int:
+    """The bytes to ask for, given those of the global model and of a base model that is copied."""
+    return (_COPIED_MODELS * model + base) * 11 // 10  # A file system keeps some room for itself.
+
+
+def _measure_own_copy(workload: Workload, exchange: View | None) -> int:
+    """Where no bytes are known, the size of the claim that holds the files stands in for them."""
+    volume = int(claims.get_size(exchange)) if exchange else 0
+    base = 0
+    if copies_base(workload) and workload.fetched is not None and workload.base is None:
+        base = workload.fetched.size or volume
+    elif copies_base(workload) and workload.base is not None:
+        claim = workload.claims.get(workload.base.claim_name)
+        base = int(claims.get_size(claim)) if claim else 0
+    model = workload.training.status.global_model
+    if model is not None and model.size is not None:
+        return measure_copy(model.size, base)
+    return volume + base
 
 
 def _has_scratch(workload: Workload) -> bool:

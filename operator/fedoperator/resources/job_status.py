@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 
 from fedoperator.api.scheduling import QUEUE_LABEL
 from fedoperator.protocol.offers import Progress
-from fedoperator.resources import gangs, labels, pod_status, queue_status
+from fedoperator.resources import claims, gangs, labels, pod_status, queue_status
 from fedoperator.resources.metadata import View, get_label, is_deleting
 from fedoperator.resources.remote_job_status import read_heard_at, read_progress
 from fedoperator.resources.task_result import TaskResult, reason_at_site
@@ -93,6 +93,7 @@ def read_job(job: View, listed: Sequence[View] | None = None) -> WorkloadStatus 
         ended_at=datetime.fromisoformat(ended_at) if ended_at else None,
         deleting=is_deleting(job),
         resident=labels.is_resident(job),
+        has_disk=bool(claims.list_temporary(job)),
         spec_hash=annotations.get(labels.SPEC_HASH_ANNOTATION, ""),
         settings_hash=annotations.get(labels.SETTINGS_HASH_ANNOTATION, ""),
     )

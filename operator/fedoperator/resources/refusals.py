@@ -2,6 +2,7 @@
 
 import re
 import textwrap
+from collections.abc import Sequence
 from dataclasses import replace
 
 from fedoperator.resources import pod_events
@@ -45,6 +46,19 @@ def explain_warning(event: View, role: Role | None, *, in_site: bool) -> Problem
     if role and event.get("reason") == "FailedCreate" and _ABOUT_RESOURCES.search(text):
         text += f"; {_locate_resources(role, in_site)}"
     return _add_quota_remedy(Problem(reason=event.get("reason") or "Waiting", message=text))
+
+
+def explain_temporary_disk(events: Sequence[View]) -> Problem | None:
+    """Why the claim of a pod's temporary disk is refused, if the pod's events say that."""
+    last = pod_events.find_last_event(one for one in events if one.get("reason") == "FailedBinding")
+    if last is None:
+        return None
+    cause = (last.get("message") or "").rpartition("is forbidden: ")[2]
+    message = (
+        f"the temporary disk for its copy of the model is refused: {cause}; raise that limit, or "
+        "give the participant a scratch claim"
+    )
+    return Problem(reason="FailedCreate", message=message)
 
 
 def _explain_resource_claim(text: str, in_site: bool) -> Problem:

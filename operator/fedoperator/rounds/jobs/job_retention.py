@@ -1,4 +1,5 @@
-"""Deletes finished Jobs earlier than usual: under a quota, or some time after the training."""
+"""Deletes finished Jobs earlier than usual: for their disks, under a quota, or some time after the
+training."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -9,6 +10,36 @@ from fedoperator.api.training import TrainingSpec
 from fedoperator.rounds.jobs import kept_failures, resident_pods
 from fedoperator.rounds.observed import AttemptKey, Observed, WorkloadStatus
 from fedoperator.rounds.plan import Plan
+
+
+def free_disks(spec: TrainingSpec, observed: Observed, rounds: Rounds, plan: Plan) -> Plan:
+    """Also delete the Jobs with a temporary disk whose results are recorded. A participant's last
+    failure stays for its log, until the participant has succeeded."""
+    ended = [job for job in _list_finished(observed, plan) if job.has_disk]
+    if not ended:
+        return plan
+    kept = kept_failures.select(spec, observed.workloads)
+    spare = []
+    for job in ended:
+        is_recorded = plan.status.terminal or _is_recorded(job.key, rounds)
+        if is_recorded and (job.key not in kept or _has_succeeded_since(job, rounds)):
+            spare.append(job)
+    return replace(plan, delete=(*plan.delete, *spare))
+
+
+def _has_succeeded_since(job: WorkloadStatus, rounds: Rounds) -> bool:
+    """Whether the participant has succeeded in the Job's round or a later one, and has no task that
+    is failing now. A resident Job is named after its first task, which may be long past."""
+    has_succeeded = False
+    for number, rnd in rounds.items():
+        for _, task in rnd.status.tasks():
+            if task.name != job.key.participant or number < job.key.round:
+                continue
+            if task.state in ("Reported", "Accepted"):
+                has_succeeded = True
+            elif task.last_failure:
+                return False
+    return has_succeeded
 
 
 def make_room(spec: TrainingSpec, observed: Observed, rounds: Rounds, plan: Plan) -> Plan:

@@ -28,6 +28,7 @@ def find_base(training: Training, rounds: Iterable[FederatedRound]) -> FetchedMo
                 hub=name,
                 commit=task.commit,
                 digest=task.digest,
+                size=task.size,
                 has_later_files=task.has_later_files,
             )
     return None

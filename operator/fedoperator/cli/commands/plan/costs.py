@@ -78,6 +78,9 @@ def format_site(spec: TrainingSpec, site: SiteCosts, disk: float) -> Iterator[st
         yield f"scratch     {format_bytes(site.scratch)} at peak for each participant{assumed}"
         size = format_bytes(site.checkpoint)
         yield f"{_INDENT}a checkpoint has {size}, and takes {saving} at {disk / 1e9:.3g} GB/s"
+    if site.disks:
+        total, each = format_bytes(site.disks * site.disk), format_bytes(site.disk)
+        yield f"disks       {total} while a round runs: {each} for each participant without scratch"
     if site.token_cache is not None:
         place = "more on scratch" if site.scratch else "in each pod"
         yield f"tokens      about {format_bytes(site.token_cache)} {place}"
