@@ -9411,6 +9411,10 @@ spec:
                     maxLength: 253
                     type: string
                     description: Digest of the frozen base model with which the global model was trained.
+                  size:
+                    type: integer
+                    description: Size of the model in bytes, as the task that made the initial model
+                      reported it.
                 required:
                 - round
                 - path
@@ -9445,6 +9449,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path
@@ -9639,6 +9647,9 @@ spec:
                     description: Digest of the fetched files.
                     maxLength: 253
                     type: string
+                  size:
+                    type: integer
+                    description: Their size in bytes.
                   hasLaterFiles:
                     type: boolean
                     description: Whether these include files that sites do not download from the gateway.
@@ -9688,6 +9699,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path
@@ -9709,6 +9724,9 @@ spec:
                         description: Digest of the fetched files.
                         maxLength: 253
                         type: string
+                      size:
+                        type: integer
+                        description: Their size in bytes.
                       hasLaterFiles:
                         type: boolean
                         description: Whether these include files that sites do not download from the
@@ -10114,6 +10132,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path
@@ -10256,6 +10278,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path
@@ -10370,6 +10396,10 @@ spec:
                           type: string
                           description: Digest of the frozen base model with which the global model
                             was trained.
+                        size:
+                          type: integer
+                          description: Size of the model in bytes, as the task that made the initial
+                            model reported it.
                       required:
                       - round
                       - path
@@ -10481,6 +10511,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path
@@ -11333,6 +11367,34 @@ spec:
                 description: The participants whose attempts have failed since the last edit, until
                   the round is over.
                 x-kubernetes-list-type: atomic
+              hubFailure:
+                description: The hub's last failure in this round.
+                properties:
+                  reason:
+                    description: The reason of the last hub that died.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  message:
+                    description: Its message.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                  count:
+                    description: How many hubs have died in this phase.
+                    type: integer
+                  phase:
+                    description: The round's phase. Once that is over, a hub has done the work that
+                      killed the last one.
+                    maxLength: 253
+                    title: text
+                    type: string
+                required:
+                - reason
+                - message
+                - count
+                - phase
+                type: object
               prepare:
                 description: The task that makes the participants' folders on the exchange volume.
                 properties:
@@ -11448,6 +11510,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -11596,6 +11661,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -11747,6 +11815,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -11894,6 +11965,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -12063,6 +12137,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -12211,6 +12288,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -12368,6 +12448,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -12602,6 +12685,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -12657,6 +12743,10 @@ spec:
                     title: text
                     type: string
                     description: Digest of the frozen base model with which the global model was trained.
+                  size:
+                    type: integer
+                    description: Size of the model in bytes, as the task that made the initial model
+                      reported it.
                 required:
                 - round
                 - path
@@ -12895,6 +12985,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -13118,6 +13211,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -13269,6 +13365,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -13432,6 +13531,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -13821,7 +13923,7 @@ rules:
   verbs: [list]
 - apiGroups: [""]
   resources: [pods]
-  verbs: [list]
+  verbs: [list, delete]
 - apiGroups: [""]
   resources: [events]
   verbs: [list, create]

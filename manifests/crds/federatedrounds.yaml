@@ -393,6 +393,34 @@ spec:
                 description: The participants whose attempts have failed since the last edit, until
                   the round is over.
                 x-kubernetes-list-type: atomic
+              hubFailure:
+                description: The hub's last failure in this round.
+                properties:
+                  reason:
+                    description: The reason of the last hub that died.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  message:
+                    description: Its message.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                  count:
+                    description: How many hubs have died in this phase.
+                    type: integer
+                  phase:
+                    description: The round's phase. Once that is over, a hub has done the work that
+                      killed the last one.
+                    maxLength: 253
+                    title: text
+                    type: string
+                required:
+                - reason
+                - message
+                - count
+                - phase
+                type: object
               prepare:
                 description: The task that makes the participants' folders on the exchange volume.
                 properties:
@@ -508,6 +536,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -656,6 +687,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -807,6 +841,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -954,6 +991,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -1123,6 +1163,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -1271,6 +1314,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -1428,6 +1474,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -1662,6 +1711,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -1717,6 +1769,10 @@ spec:
                     title: text
                     type: string
                     description: Digest of the frozen base model with which the global model was trained.
+                  size:
+                    type: integer
+                    description: Size of the model in bytes, as the task that made the initial model
+                      reported it.
                 required:
                 - round
                 - path
@@ -1955,6 +2011,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -2178,6 +2237,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -2329,6 +2391,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -2492,6 +2557,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.

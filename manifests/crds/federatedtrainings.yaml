@@ -4727,6 +4727,10 @@ spec:
                     maxLength: 253
                     type: string
                     description: Digest of the frozen base model with which the global model was trained.
+                  size:
+                    type: integer
+                    description: Size of the model in bytes, as the task that made the initial model
+                      reported it.
                 required:
                 - round
                 - path
@@ -4761,6 +4765,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path
@@ -4955,6 +4963,9 @@ spec:
                     description: Digest of the fetched files.
                     maxLength: 253
                     type: string
+                  size:
+                    type: integer
+                    description: Their size in bytes.
                   hasLaterFiles:
                     type: boolean
                     description: Whether these include files that sites do not download from the gateway.
@@ -5004,6 +5015,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path
@@ -5025,6 +5040,9 @@ spec:
                         description: Digest of the fetched files.
                         maxLength: 253
                         type: string
+                      size:
+                        type: integer
+                        description: Their size in bytes.
                       hasLaterFiles:
                         type: boolean
                         description: Whether these include files that sites do not download from the
@@ -5430,6 +5448,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path
@@ -5572,6 +5594,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path
@@ -5686,6 +5712,10 @@ spec:
                           type: string
                           description: Digest of the frozen base model with which the global model
                             was trained.
+                        size:
+                          type: integer
+                          description: Size of the model in bytes, as the task that made the initial
+                            model reported it.
                       required:
                       - round
                       - path
@@ -5797,6 +5827,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path

@@ -469,3 +469,44 @@ async def test_served_members_and_an_output_in_two_zones_get_nodes_and_the_hub_f
     gone = cluster.path("pods", hub["metadata"]["name"])
     await cluster.api.request("DELETE", gone, {"gracePeriodSeconds": 0})
     assert nodes_of(await cluster.scheduled("prepare")) == {"spare"}
+
+
+async def run_hub(cluster, monkeypatch, **spec):
+    """Start a served training, and return its hub's running pod."""
+    monkeypatch.setattr(harness, "HubConnections", PlayedHubs)
+    cluster.restart()
+    training = on_disks(exchange={"size": "30Gi", "storageClassName": "disk", "access": "Served"})
+    training["spec"] |= spec
+    await cluster.apply(training)
+    await cluster.provision()
+    (hub,) = await cluster.scheduled("prepare")
+    ready = {"conditions": [{"type": "Ready", "status": "True"}]}
+    await cluster._write_pod_status(hub, job_statuses.running(hub) | ready)
+    return await cluster.api.request("GET", cluster.path("pods", hub["metadata"]["name"]))
+
+
+@pytest.mark.parametrize("reason", ["DeletionByTaintManager", "EvictionByEvictionAPI"])
+async def test_a_stuck_hub_is_removed_for_its_disk_only_if_its_node_is_lost(
+    cluster, monkeypatch, reason
+):
+    await cluster.add_node("lost")
+    hub = await run_hub(cluster, monkeypatch)
+    name = hub["metadata"]["name"]
+    await cluster.add_node("spare")
+    await cluster.wait_for_scheduler("spare")
+    node = await cluster.api.request("GET", path := f"/api/v1/nodes/{cluster.node('lost')}")
+    await cluster.api.request("PUT", path, node | {"spec": {"unschedulable": True}})
+    evicted = {"type": "DisruptionTarget", "status": "True", "reason": reason}
+    await cluster._write_pod_status(hub, hub["status"] | {"conditions": [evicted]})
+    await cluster.delete("pods", name)
+
+    async def has_moved():
+        await cluster.attach()
+        spare = await cluster.api.request("GET", f"/api/v1/nodes/{cluster.node('spare')}")
+        return (await cluster.claim())["metadata"]["uid"] in str(spare["status"])
+
+    if reason != "DeletionByTaintManager":
+        assert f"kubectl delete pod {name} " in await cluster.says("DiskHeld")
+        assert not await has_moved()
+        await cluster.api.request("DELETE", cluster.path("pods", name), {"gracePeriodSeconds": 0})
+    await cluster.until(has_moved)

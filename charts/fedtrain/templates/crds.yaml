@@ -7507,6 +7507,10 @@ spec:
                     maxLength: 253
                     type: string
                     description: Digest of the frozen base model with which the global model was trained.
+                  size:
+                    type: integer
+                    description: Size of the model in bytes, as the task that made the initial model
+                      reported it.
                 required:
                 - round
                 - path
@@ -7541,6 +7545,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path
@@ -7735,6 +7743,9 @@ spec:
                     description: Digest of the fetched files.
                     maxLength: 253
                     type: string
+                  size:
+                    type: integer
+                    description: Their size in bytes.
                   hasLaterFiles:
                     type: boolean
                     description: Whether these include files that sites do not download from the gateway.
@@ -7784,6 +7795,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path
@@ -7805,6 +7820,9 @@ spec:
                         description: Digest of the fetched files.
                         maxLength: 253
                         type: string
+                      size:
+                        type: integer
+                        description: Their size in bytes.
                       hasLaterFiles:
                         type: boolean
                         description: Whether these include files that sites do not download from the
@@ -8210,6 +8228,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path
@@ -8352,6 +8374,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path
@@ -8466,6 +8492,10 @@ spec:
                           type: string
                           description: Digest of the frozen base model with which the global model
                             was trained.
+                        size:
+                          type: integer
+                          description: Size of the model in bytes, as the task that made the initial
+                            model reported it.
                       required:
                       - round
                       - path
@@ -8577,6 +8607,10 @@ spec:
                         type: string
                         description: Digest of the frozen base model with which the global model was
                           trained.
+                      size:
+                        type: integer
+                        description: Size of the model in bytes, as the task that made the initial
+                          model reported it.
                     required:
                     - round
                     - path
@@ -9431,6 +9465,34 @@ spec:
                 description: The participants whose attempts have failed since the last edit, until
                   the round is over.
                 x-kubernetes-list-type: atomic
+              hubFailure:
+                description: The hub's last failure in this round.
+                properties:
+                  reason:
+                    description: The reason of the last hub that died.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  message:
+                    description: Its message.
+                    maxLength: 2048
+                    title: text
+                    type: string
+                  count:
+                    description: How many hubs have died in this phase.
+                    type: integer
+                  phase:
+                    description: The round's phase. Once that is over, a hub has done the work that
+                      killed the last one.
+                    maxLength: 253
+                    title: text
+                    type: string
+                required:
+                - reason
+                - message
+                - count
+                - phase
+                type: object
               prepare:
                 description: The task that makes the participants' folders on the exchange volume.
                 properties:
@@ -9546,6 +9608,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -9694,6 +9759,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -9845,6 +9913,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -9992,6 +10063,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -10161,6 +10235,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -10309,6 +10386,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -10466,6 +10546,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.
@@ -10700,6 +10783,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -10755,6 +10841,10 @@ spec:
                     title: text
                     type: string
                     description: Digest of the frozen base model with which the global model was trained.
+                  size:
+                    type: integer
+                    description: Size of the model in bytes, as the task that made the initial model
+                      reported it.
                 required:
                 - round
                 - path
@@ -10993,6 +11083,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -11216,6 +11309,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -11367,6 +11463,9 @@ spec:
                       type: string
                       description: Digest of the frozen base model, computed by the task that makes
                         the initial model.
+                    size:
+                      type: integer
+                      description: Size in bytes of the initial model or of the fetched base model.
                     width:
                       type: integer
                       description: Hidden size of the base model, if the initial model is an adapter.
@@ -11530,6 +11629,9 @@ spec:
                     type: string
                     description: Digest of the frozen base model, computed by the task that makes
                       the initial model.
+                  size:
+                    type: integer
+                    description: Size in bytes of the initial model or of the fetched base model.
                   width:
                     type: integer
                     description: Hidden size of the base model, if the initial model is an adapter.

@@ -50,7 +50,7 @@ rules:
   verbs: [list]
 - apiGroups: [""]
   resources: [pods]
-  verbs: [list]
+  verbs: [list, delete]
 - apiGroups: [""]
   resources: [events]
   verbs: [list, create]

@@ -317,7 +317,7 @@ spec:
     message: "spec.template.spec.containers[0].volumeMounts: of the claim fedtrain-site, a Job may mount only its training's models, its own updates, a copy of a ledger and a read-only base model"
 ---
 # The agent deletes only the site's Jobs, and their pods with them: orphaned pods would outlive the
-# consent.
+# consent. It removes a pod itself only if Kubernetes has given up on the pod's node.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -334,6 +334,10 @@ spec:
       apiVersions: [v1]
       operations: [DELETE]
       resources: [jobs]
+    - apiGroups: [""]
+      apiVersions: [v1]
+      operations: [DELETE]
+      resources: [pods]
   matchConditions:
   - name: agent
     expression: request.userInfo.username == '{{ $account }}'
@@ -344,6 +348,11 @@ spec:
     message: "metadata.labels: fedtrain.dev/site is not the name of this site"
   - expression: request.options.?propagationPolicy.orValue('Orphan') != 'Orphan'
     message: "propagationPolicy: must be Background or Foreground"
+  - expression: >-
+      request.resource.resource != 'pods' ||
+      (oldObject.metadata.?labels[?'fedtrain.dev/training'].hasValue() &&
+        oldObject.status.?conditions.orValue([]).exists(c, c.?reason.orValue('') == 'DeletionByTaintManager'))
+    message: "status.conditions: only a training's pod whose node is lost may be deleted"
 {{- range list "consents" "pods" "deletions" }}
 ---
 apiVersion: admissionregistration.k8s.io/v1

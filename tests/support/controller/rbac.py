@@ -15,6 +15,7 @@ OPTIONAL = [
     VOLCANO,
     ("kueue.x-k8s.io", "workloads", "list"),  # to say why a Job waits in its queue
     ("fedtrain.dev", "federatedsites", "list"),  # for a private training with sites
+    ("", "pods", "delete"),  # to free the disks of a lost node
     ("", "secrets", "create"),  # for the keys of a served exchange volume
     IDENTITY,  # to recognize a restored training; without it, no new training starts
 ]
@@ -32,7 +33,7 @@ AGENT = [
     ("fedtrain.dev", "federatedconsents", "get list watch create"),
     ("fedtrain.dev", "federatedconsents/status", "update"),
     ("batch", "jobs", "get list watch create delete"),
-    ("", "pods", "list"),
+    ("", "pods", "list delete"),
     ("", "events", "list"),
     ("", "persistentvolumeclaims", "get"),
     ("fedtrain.dev", "federatedallowlists", "get list watch"),
