@@ -111,13 +111,19 @@ def test_json_lines_keep_columns_that_share_a_name(tmp_path):
     assert record == {"text": "x", "n": "1", "n_3": "2", "n_2": "3", "prediction": "a"}
 
 
-@pytest.mark.parametrize("answer", ["a" * 32_768, "😀" * 16_384, "a\x1b", "\ud800"], ids=range(4))
+@pytest.mark.parametrize("answer", ["a" * 32_768, "😀" * 16_384, "\ud800"], ids=range(3))
 def test_an_answer_that_excel_cannot_hold_is_refused_but_fits_json_lines(tmp_path, answer):
     source = a_table(tmp_path, [["text"], ["x"]])
     with pytest.raises(DataError, match=r"row 2.*\.jsonl"):
         write(source, tmp_path / "a.xlsx", answer)
     assert list(tmp_path.iterdir()) == [source]
     assert read(write(source, tmp_path / "a.jsonl", answer))[0]["prediction"] == answer
+
+
+@pytest.mark.parametrize("text", ["a\x0bb", "\x1b_x0041\x01_x000B_"])
+def test_a_workbook_holds_control_characters_as_excel_does(tmp_path, text):
+    book = write(a_table(tmp_path, [["text"], [text]]), tmp_path / "a.xlsx")
+    assert read(write(book, tmp_path / "a.jsonl"))[0]["text"] == text
 
 
 def test_a_sheet_holds_the_longest_cell_but_no_row_beyond_the_last(tmp_path):
