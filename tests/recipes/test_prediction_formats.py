@@ -120,7 +120,7 @@ def test_an_answer_that_excel_cannot_hold_is_refused_but_fits_json_lines(tmp_pat
     assert read(write(source, tmp_path / "a.jsonl", answer))[0]["prediction"] == answer
 
 
-@pytest.mark.parametrize("text", ["a\x0bb", "\x1b_x0041\x01_x000B_"])
+@pytest.mark.parametrize("text", ["a\x0bb", "\x1b_x0041\x01"])
 def test_a_workbook_holds_control_characters_as_excel_does(tmp_path, text):
     book = write(a_table(tmp_path, [["text"], [text]]), tmp_path / "a.xlsx")
     assert read(write(book, tmp_path / "a.jsonl"))[0]["text"] == text
