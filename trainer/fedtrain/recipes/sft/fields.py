@@ -1,7 +1,8 @@
 """Scores an answer field by field, if the expected one is a JSON object.
 
 A field of a nested object is named by its path, and a list's items count one by one, in any order.
-Null and an empty text are no values, so they earn nothing even where they are right.
+Null and an empty text, list or object are no values at any depth, so they earn nothing even where
+they are right.
 """
 
 import json
@@ -14,6 +15,8 @@ from fedtrain.recipes.training.scorer import Totals
 
 type _Values = Counter[tuple[str, str]]
 """How often each field has each value, which is written as JSON."""
+
+_EMPTY: tuple[object, ...] = (None, "", [], {})
 
 
 def count_fields(totals: Totals, answer: str, expected: str) -> Part | None:
@@ -60,9 +63,19 @@ def _read_values(text: str) -> _Values | None:
     """The values of a JSON object, or None for any other text."""
     try:
         parsed = json.loads(text, parse_float=_read_number, parse_constant=_refuse_constant)
-        return Counter(_list_values(parsed, "")) if isinstance(parsed, dict) else None
+        return Counter(_list_values(_drop_empty(parsed), "")) if isinstance(parsed, dict) else None
     except ValueError, RecursionError:
         return None
+
+
+def _drop_empty(value: object) -> object:
+    """The value without its empty members, including those that hold only empty ones."""
+    if isinstance(value, dict):
+        members = {key: _drop_empty(inner) for key, inner in value.items()}
+        return {key: inner for key, inner in members.items() if inner not in _EMPTY}
+    if isinstance(value, list):
+        return [item for item in map(_drop_empty, value) if item not in _EMPTY]
+    return value
 
 
 def _list_values(value: object, field: str) -> Iterator[tuple[str, str]]:
@@ -71,8 +84,7 @@ def _list_values(value: object, field: str) -> Iterator[tuple[str, str]]:
             yield from _list_values(inner, f"{field}.{key}" if field else key)
         return
     for item in value if isinstance(value, list) else [value]:
-        if item not in (None, ""):
-            yield field, json.dumps(item, sort_keys=True)
+        yield field, json.dumps(item, sort_keys=True)
 
 
 def _read_number(text: str) -> float:
