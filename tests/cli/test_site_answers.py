@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from fedoperator.cli.main import main
-from fedtrain.contract import SCRATCH_ENV, Role, output_folder
+from fedtrain.contract import PASSAGES_FILE, SCRATCH_ENV, Role, output_folder
 from fedtrain.contract.answer_files import Sample
 from fedtrain.participant.sample_answers import SampleAnswers
 from tests.support.participant.exchange import Exchange
@@ -52,3 +52,19 @@ def test_answers_that_cannot_be_read_are_an_error(save, tmp_path, capsys, damage
         file.symlink_to(elsewhere)
     assert main(["site", "answers", "--out", str(tmp_path)]) == 1
     assert "secret" not in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize(
+    ("is_run", "linked", "code"),
+    [(True, "scratch/north", 0), (False, "scratch/north", 1), (True, "scratch/north/*", 1)],
+)
+@pytest.mark.parametrize("command", ["answers", "passages"])
+def test_only_the_link_to_a_runs_claim_is_followed(save, tmp_path, command, is_run, linked, code):
+    save(Role.EVALUATE, 0, ("a", "b", "c"))
+    (file,) = tmp_path.rglob("initial.txt")
+    file.with_name(PASSAGES_FILE.format(0)).write_text("A passage")
+    (folder,) = tmp_path.glob(linked)
+    folder.symlink_to(folder.rename(tmp_path / "claim"))
+    if is_run:
+        (tmp_path / "training.yaml").touch()
+    assert main(["site", command, "--out", str(tmp_path)]) == code

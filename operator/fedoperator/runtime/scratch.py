@@ -39,6 +39,15 @@ def locate(folder: RunDir, participant: str, claim: Scratch | None, claims: Clai
     return _target(claim, claims) or folder.scratch(participant)
 
 
+def find_trusted_root(folder: RunDir, file: Path) -> Path:
+    """The folder below which no link may be followed to a trainer's `file`. Only `fedtrain run`
+    links a participant's scratch to a claim, so at a site such a link is not trusted either."""
+    scratches = folder.root / "scratch"
+    if not file_status.exists(folder.root / "training.yaml"):
+        return scratches
+    return folder.scratch(file.relative_to(scratches).parts[0])
+
+
 def find_problems(folder: RunDir, spec: TrainingSpec, claims: Claims) -> Iterator[str]:
     """Why a run would lose a scratch or overlook a privacy limit."""
     for party in spec.parties:

@@ -9,6 +9,8 @@ from fedoperator.cli import parsing, site_flags
 from fedoperator.common import escape
 from fedoperator.common.errors import UsageError
 from fedtrain.contract import ANSWERS_FOLDER, Sample, parse_samples
+lazy from fedoperator.runtime.run_directory import RunDir
+lazy from fedoperator.runtime.scratch import find_trusted_root
 lazy from fedoperator.sites.records import nofollow
 lazy from fedoperator.verdicts import comparison
 
@@ -60,16 +62,17 @@ def run(options: argparse.Namespace) -> int:
         titles, by_model = [], {}
         for file in files:
             model = comparison.name_model(file.stem)
-            number, by_model[model] = _read_samples(scratch, file)
+            number, by_model[model] = _read_samples(options.out, file)
             titles.append(f"{model} (round {number})" if file.stem == "together" else model)
         title = f"Answers at {participant} in {training}: {', '.join(titles)}"
         print(*map(escape.line, [title, *_format_records(by_model), ""]), sep="\n")
     return 0
 
 
-def _read_samples(scratch: Path, file: Path) -> tuple[int, list[Sample]]:
+def _read_samples(out: Path, file: Path) -> tuple[int, list[Sample]]:
+    root = find_trusted_root(RunDir(out), file)
     try:
-        return parse_samples(nofollow.read_text(scratch, file, _MAX_BYTES))  # A trainer wrote it.
+        return parse_samples(nofollow.read_text(root, file, _MAX_BYTES))  # A trainer wrote it.
     except (OSError, ValueError) as error:
         raise UsageError(escape.line(f"cannot read {file}: {error}")) from error
 
