@@ -18,6 +18,7 @@ from fedoperator.controller.metrics.registry import OperatorMetrics
 from tests.support.guarantee_views import Views
 from tests.support.rounds.flawed_result import finish_flawed, start_flawed
 from tests.support.rounds.simulator import a_cluster, with_a_budget
+from tests.support.verdicts import spec_with
 
 NOW = datetime(2026, 11, 28, tzinfo=UTC)
 KEY = ("hospitals", "digits")
@@ -357,6 +358,22 @@ def test_the_result_has_its_own_round_score_and_caveats(telemetry, result, numbe
         "caveat=not_compared": 0,
         "caveat=truncated": 0,
     }
+
+
+@pytest.mark.parametrize(
+    ("is_recipe", "initial", "count"), [(True, 0.55, 0), (True, 0.95, 1), (False, 0.55, 1)]
+)
+def test_only_a_significant_fall_of_a_recipe_counts(telemetry, is_recipe, initial, count):
+    recipe = {"recipe": {"name": "SFT", "data": {"files": ["a.jsonl"]}}} if is_recipe else {}
+    models = {"initial": {"accuracy": initial}, "together": {"accuracy": 0.5}}
+    row = ParticipantScores(name="north", **models, records=dict.fromkeys(models, 40))
+    training = finish_flawed(result="Last").training
+    status = training.status.replace(
+        baselines=training.status.baselines.replace(participants=[row])
+    )
+    training = training.replace(spec=spec_with(**recipe), status=status)
+    telemetry.set_training(KEY, TrainingSnapshot.from_training(training, ()))
+    assert values(telemetry, "fedtrain_result_caveat")["caveat=worse_than_initial"] == count
 
 
 def test_the_result_does_not_blink_while_the_newest_model_awaits_its_scores(telemetry):

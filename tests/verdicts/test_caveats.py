@@ -58,4 +58,4 @@ LATE = {"missing_evaluators": "north (Late), south (Late)"}
 def test_the_clauses_and_the_numbers_show_the_same_flaws(flaws, clauses, counts):
     scores = ModelScores(round=3, **flaws)
     assert caveats.list_caveats(scores) == clauses
-    assert caveats.count_caveats(scores) == dict.fromkeys(KINDS, 0) | counts
+    assert caveats.count_caveats(scores, is_recipe=False) == dict.fromkeys(KINDS, 0) | counts

@@ -46,7 +46,7 @@ def test_a_single_loser_is_a_caveat_unless_a_test_puts_it_down_to_chance(scores,
     found = result.find_scores(evaluate(*scores, **spec), 2)
     expected = [f"worse than the initial model for {ending}"] if ending else []
     assert caveats.list_caveats(found) == expected
-    counts = caveats.count_caveats(found)
+    counts = caveats.count_caveats(found, is_recipe=False)
     assert (counts["worse_than_initial"], counts["worse_for_evaluators"]) == (0, len(expected))
 
 

@@ -99,7 +99,8 @@ def _build_result_step(training: Training, result: Result | None) -> Step | None
     if result is None or status.phase != "Succeeded" or status.finished_at is None:
         return None
     values = dict(_add_prefix("result", result.metrics))
-    values |= _add_prefix("model", count_caveats(result) | findings.count_findings(result))
+    caveats = count_caveats(result, is_recipe=training.spec.recipe is not None)
+    values |= _add_prefix("model", caveats | findings.count_findings(result))
     values[RESULT_MARKER] = result.round
     return Step(number=status.round, at=status.finished_at, values=values, tags={})
 

@@ -37,15 +37,17 @@ def _describe_losers(scores: ModelScores, *, is_public: bool) -> str:
     return f"worse than the initial model for {who}{doubt}"
 
 
-def count_caveats(scores: ModelScores) -> dict[str, int]:
-    """A number for each kind of caveat, which is 0 unless the model has that flaw."""
+def count_caveats(scores: ModelScores, *, is_recipe: bool) -> dict[str, int]:
+    """A number for each kind of caveat, which is 0 unless the model has that flaw. A recipe's fall
+    counts only if it is significant."""
+    has_fallen = scores.fall is not None and not (is_recipe and scores.fall.may_be_chance)
     # Without its coverage, a result only shows that at least one evaluator is missing.
     missing = scores.coverage.missing if scores.coverage else int(bool(scores.missing_evaluators))
     return {
         "missing_evaluators": missing,
         "missing_updates": len(scores.absent),
         "missing_at_end": len(scores.missing_at_end),
-        "worse_than_initial": int(scores.fall is not None),
+        "worse_than_initial": int(has_fallen),
         "worse_for_evaluators": len(scores.losers),
         "not_compared": int(scores.uncompared_round is not None),
         "truncated": int(bool(scores.truncated)),

@@ -164,7 +164,8 @@ def _result_samples(training: Training, rounds: Sequence[FederatedRound]) -> Ite
     yield "result_round", (), scores.round
     for metric, value in scores.metrics.items():
         yield "result_metric", (metric,), value
-    for caveat, count in (count_caveats(scores) | count_findings(scores)).items():
+    caveats = count_caveats(scores, is_recipe=training.spec.recipe is not None)
+    for caveat, count in (caveats | count_findings(scores)).items():
         yield "result_caveat", (caveat,), count
     baselines, stored = scores.baselines, training.status.baselines
     if baselines is None and stored is not None and not stored.mean.together:
