@@ -2,8 +2,9 @@
 
 import pytest
 
-from fedoperator.verdicts import main_metric
+from fedoperator.verdicts import gain, main_metric
 from fedoperator.verdicts.main_metric import Criterion
+from fedoperator.verdicts.measured import Measured
 from tests.support.verdicts import spec_with, stop_by
 
 
@@ -80,3 +81,23 @@ def test_an_accuracy_is_weak_if_it_counts_tokens_or_is_always_rare(name, values,
 )
 def test_a_short_view_has_the_main_metric_and_the_first_loss(ranked, shown):
     assert main_metric.select_main_and_loss(ranked.split()) == shown.split()
+
+
+@pytest.mark.parametrize("goal", [None, spec_with()])
+@pytest.mark.parametrize(
+    ("together", "alone", "metric"),
+    [
+        ({"loss": 0.5, "valid_json": 0.98}, {"loss": 1, "valid_json": 1}, "loss"),
+        ({"macro_f1": 0.7, "field_f1": 0.79}, {"macro_f1": 0.5, "field_f1": 0.8}, "macro_f1"),
+    ],
+)
+def test_the_names_of_json_scores_mean_nothing_special_for_a_script(together, alone, metric, goal):
+    found = gain.judge(Measured(together=together, alone=alone), goal)
+    assert (found.criterion.metric, found.verdict) == (metric, gain.Verdict.GAINED)
+
+
+def test_a_recipes_json_scores_have_a_rank_and_a_direction():
+    spec = spec_with(recipe={"name": "SFT", "data": {"files": ["a.jsonl"]}})
+    order = ["field_f1", "chrf", "valid_json", "loss"]
+    assert main_metric.rank([dict.fromkeys(order, 0.5)], spec) == order
+    assert main_metric.find_criterion("valid_json", spec) == Criterion("valid_json", False)

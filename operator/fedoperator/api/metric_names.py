@@ -8,7 +8,7 @@ _LOWER = "loss|perplexity|ppl|nll|cross_entropy|error(_rate)?|r?msl?e|mae|s?mape
 _HIGHER = (
     "acc|accuracy|accuracies|exact_match|f1|auc|auroc|auprc|precision|recall|sensitivity"
     "|specificity|dice|m?iou|mcc|r2|pearsonr?|spearmanr?|rouge(_?(l|lsum))?|(sacre)?bleu|chrf"
-    "|meteor|bertscore|ndcg|mrr|map|reward|valid_json"
+    "|meteor|bertscore|ndcg|mrr|map|reward"
 )
 _ENDING = "(_?[0-9]|_(at|score|macro|micro|weighted|fmeasure))*"
 _NEGATION = re.compile("(^|_)(neg|negative|minus|inv|inverse|no|without)_|^1?_")

@@ -9,12 +9,12 @@ from fedoperator.api.metric_names import guess_less_is_better, normalize
 from fedoperator.api.training import TrainingSpec
 from fedoperator.verdicts import direction
 from fedoperator.verdicts.measured import is_share
-from fedtrain.contract import DECIDING_SCORES, TOOL_CALL_METRIC, select_scores
+from fedtrain.contract import DECIDING_SCORES, FIELD_F1, TOOL_CALL_METRIC, VALID_JSON, select_scores
 
 RARE = 0.1
 """Below this accuracy, exact matches say less than the loss, as they do for any free text."""
 
-_USUAL = ("field_f1", "macro_f1", "f1", "auc", "chrf", "accuracy", "accuracies", "rougel", "loss")
+_USUAL = ("macro_f1", "f1", "auc", "chrf", "accuracy", "accuracies", "rougel", "loss")
 """Whoever reports F1, AUC or chrF beside accuracy does so because accuracy misleads them."""
 
 _EXACT_MATCH = re.compile("(^|_)(acc|accuracy|exact_match)$")
@@ -47,7 +47,7 @@ def find_criterion(name: str, goal: Goal) -> Criterion | None:
     """The metric with its direction, or None if that is too doubtful to base a verdict on."""
     if (own := find_own(goal)) is not None and own.metric == name:
         return own
-    less = guess_less_is_better(name)
+    less = _guess_direction(name, goal)
     if isinstance(goal, TrainingSpec):
         if direction.is_contradicted(goal, name):
             return None
@@ -55,21 +55,33 @@ def find_criterion(name: str, goal: Goal) -> Criterion | None:
     return None if less is None else Criterion(name, less)
 
 
+def _is_recipe(goal: Goal) -> bool:
+    return isinstance(goal, TrainingSpec) and goal.recipe is not None
+
+
+def _guess_direction(name: str, goal: Goal) -> bool | None:
+    """Whether less is better, by the name. What `valid_json` means is known only for a recipe."""
+    if name == VALID_JSON and _is_recipe(goal):
+        return False
+    return guess_less_is_better(name)
+
+
 def rank(models: Sequence[Mapping[str, float]], goal: Goal = None) -> list[str]:
     """The names of the models' metrics: the training's own, quality scores, losses, scores that
     say little, and then unknown names. Figures that are no scores are left out."""
     own = find_own(goal)
+    preferred = (FIELD_F1, *_USUAL) if _is_recipe(goal) else _USUAL
 
     def find_place(name: str) -> tuple[bool, bool, bool, bool, bool, int, str]:
-        words, less = normalize(name), guess_less_is_better(name)
-        usual = (n for n, word in enumerate(_USUAL) if f"_{words}".endswith(f"_{word}"))
+        words, less = normalize(name), _guess_direction(name, goal)
+        usual = (n for n, word in enumerate(preferred) if f"_{words}".endswith(f"_{word}"))
         return (
             own is None or name != own.metric,
             less is None,
             is_weak(name, models) or name == TOOL_CALL_METRIC,  # calls may be a small part
             bool(less),
-            words not in _USUAL,
-            next(usual, len(_USUAL)),
+            words not in preferred,
+            next(usual, len(preferred)),
             name,
         )
 

@@ -137,7 +137,7 @@ def _training_samples(snapshot: TrainingSnapshot) -> Iterator[Sample]:
         yield "training_epsilon_budget", (), snapshot.budget
     if snapshot.second_total is not None:
         yield "training_epsilon_second_total", (), snapshot.second_total
-    if main := _find_main_metric(status):
+    if main := _find_main_metric(snapshot):
         yield "training_main_metric", (main,), 1.0
     if status.baselines is not None:
         yield from _baseline_samples(status.baselines, main)
@@ -150,11 +150,13 @@ def _training_samples(snapshot: TrainingSnapshot) -> Iterator[Sample]:
         yield from _aggregation_samples(snapshot.records)
 
 
-def _find_main_metric(status: TrainingStatus) -> str:
+def _find_main_metric(snapshot: TrainingSnapshot) -> str:
     """The metric in status.score, or before the first one exists, that of the initial model."""
+    status = snapshot.status
     if status.score or status.baselines is None:
         return status_text.read_score_metric(status.score)
-    return next(iter(main_metric.rank([status.baselines.mean.initial])), "")
+    spec = snapshot.training.spec if snapshot.training else None
+    return next(iter(main_metric.rank([status.baselines.mean.initial], spec)), "")
 
 
 def _result_samples(training: Training, rounds: Sequence[FederatedRound]) -> Iterator[Sample]:
