@@ -111,6 +111,117 @@ def test_a_far_worse_model_is_named_against_each_rival(score, is_paired):
     assert model_choice.find_lead(draw_worse("adapted"), None).verdict is Verdict.GAINED
 
 
+@pytest.mark.parametrize(("people", "per_person"), [(2, 1), (3, 1), (5, 1), (5, 3)])
+@pytest.mark.parametrize("score", [name for name in SCORES if name != "accuracy"])
+def test_equal_models_rarely_get_a_winner_on_few_people(score, people, per_person):
+    chance = np.random.default_rng(0)
+    groups = [at // per_person for at in range(people * per_person)]
+    rows = [draw(chance, score, (0.6, 0.6), groups) for _ in range(TRIALS)]
+    rate = measure_rate(rows, Verdict.GAINED, Verdict.BETTER_ALONE)
+    print(f"{score}, {people} people, {per_person} records each: {rate:.1%}")
+    assert rate <= 0.05
+
+
+def with_even_scores(score, values, records, *, exact=(0, 0), rival="alone") -> OwnScores:
+    """The shared model and its rival get their first `exact` records right, and otherwise always
+    score their `values`."""
+    groups, perfect = list(range(records)), 0 if score == "loss" else 1
+    outcomes = []
+    for value, count in zip(values, exact, strict=True):
+        right = [at < count for at in groups]
+        outcomes.append(Outcomes(right, score, [Part(perfect if r else value, 1) for r in right]))
+    shared, other = outcomes
+    models = {"together": report(shared, groups), rival: report(other, groups)}
+    later = "together" if rival == "initial" else rival
+    models[later] |= compare_outcomes(shared, other, groups, rival)
+    return OwnScores(**models, records=dict.fromkeys(models, records), is_recipe=True)
+
+
+@pytest.mark.parametrize(("score", "values"), [("rougeL", (0.02, 0.9)), ("loss", (30, 1))])
+def test_a_far_worse_model_is_named_on_five_records(score, values):
+    alone, initial, tuned = (
+        with_even_scores(score, values, 5, rival=one) for one in ("alone", "initial", "adapted")
+    )
+    assert gain.judge(alone).verdict is Verdict.BETTER_ALONE
+    assert gain.judge(alone) == gain.judge(unpair(alone))
+    assert gain.judge(initial).verdict is Verdict.WORSE_THAN_BEFORE
+    assert model_choice.find_lead(tuned, None).verdict is Verdict.GAINED
+
+
+def test_only_the_interval_of_a_loss_reaches_beyond_100_points():
+    behind, ahead = (with_even_scores("rougeL", one, 2) for one in ((0.2, 0.8), (0.8, 0.2)))
+    assert (gain.judge(behind).interval[0], gain.judge(ahead).interval[1]) == (-1, 1)
+    assert gain.judge(with_even_scores("loss", (3, 2), 2)).interval[1] > 1
+
+
+@pytest.mark.parametrize("is_paired", [True, False])
+@pytest.mark.parametrize(
+    ("score", "values"), [("rougeL", (0.05, 0.66)), ("micro_f1", (0.05, 0.66)), ("loss", (9, 1))]
+)
+def test_two_exact_matches_do_not_hide_a_far_worse_model(score, values, is_paired):
+    for rival, verdict in (("alone", Verdict.BETTER_ALONE), ("initial", Verdict.WORSE_THAN_BEFORE)):
+        row = with_even_scores(score, values, 17, exact=(0, 2), rival=rival)
+        found = gain.judge(row if is_paired else unpair(row))
+        assert found is not None
+        assert (found.verdict, found.criterion.metric) == (verdict, score)
+
+
+@pytest.mark.parametrize(
+    ("score", "values", "exact"),
+    [
+        pytest.param("rougeL", (0.66, 0.05), (2, 0), id="ahead"),
+        pytest.param("rougeL", (0.6, 0.66), (2, 2), id="steadily but slightly behind"),
+        pytest.param("loss", (9, 1), (15, 15), id="a loss of two records"),
+    ],
+)
+def test_the_score_after_the_accuracy_decides_nothing_else(score, values, exact):
+    found = gain.judge(with_even_scores(score, values, 17, exact=exact))
+    assert (found.verdict, found.criterion.metric) == (Verdict.TOO_CLOSE, "accuracy")
+
+
+def test_the_accuracy_gets_no_second_test_under_another_name():
+    together = {"accuracy": 10 / 33, "micro_f1": 10 / 33, "loss": 1}
+    alone = {"accuracy": 19 / 33, "micro_f1": 19 / 33, "loss": 1}
+    assert gain.judge(recipe_row(together=together, alone=alone)).is_worse
+    alone |= {contract.ONLY_SHARED_RIGHT: 10, contract.ONLY_ALONE_RIGHT: 19}
+    assert gain.judge(recipe_row(together=together, alone=alone)).verdict is Verdict.TOO_CLOSE
+
+
+@pytest.mark.parametrize(
+    ("values", "exact", "own", "overall"),
+    [((0.3, 0.55), (2, 2), "accuracy", "rougeL"), ((0.05, 0.66), (0, 3), "rougeL", "accuracy")],
+)
+def test_all_together_are_named_although_another_score_shows_it(values, exact, own, overall):
+    rows = {str(n): with_even_scores("rougeL", values, n, exact=exact) for n in (15, 16, 17, 18)}
+    gains = gain.judge_all(rows, None)
+    assert {one.criterion.metric for one in gains.participants.values()} == {own}
+    assert gains.overall is not None
+    assert (gains.overall.criterion.metric, gains.overall.is_worse) == (overall, True)
+
+
+@pytest.mark.parametrize("per_person", [1, 3])
+@pytest.mark.parametrize("records", [12, 33])
+@pytest.mark.parametrize("score", ["rougeL", "loss"])
+def test_equal_models_with_some_exact_matches_rarely_get_a_winner(score, records, per_person):
+    chance, groups = np.random.default_rng(0), [at // per_person for at in range(records)]
+
+    def draw_model(sizes) -> Outcomes:
+        parts = draw_outcomes(chance, score, 0.6, sizes, groups).parts
+        if score == "loss":
+            return Outcomes([one.amount / one.weight < 0.2 for one in parts], score, parts)
+        return Outcomes([one.amount > 0.8 for one in parts], score, parts)
+
+    rows = []
+    for _ in range(TRIALS):
+        sizes = draw_sizes(chance, score, records)
+        shared, other = draw_model(sizes), draw_model(sizes)
+        alone = report(other, groups) | compare_outcomes(shared, other, groups, "alone")
+        rows.append(recipe_row(records, together=report(shared, groups), alone=alone))
+    rate = measure_rate(rows, Verdict.GAINED, Verdict.BETTER_ALONE)
+    print(f"accuracy and {score}, {records} records, {per_person} a person: {rate:.1%}")
+    assert rate <= 0.07
+
+
 def with_small_lead(score: str, rival: str, records: int = 90) -> OwnScores:
     """The rival is a little better on ten records, and as good on the others."""
     groups = list(range(records))

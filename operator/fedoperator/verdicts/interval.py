@@ -22,6 +22,16 @@ def compute_paired_interval(wins: float, losses: float, records: float) -> tuple
     return max(-1.0, lead - margin), min(1.0, lead + margin)
 
 
+def compute_lead_interval(metric: str, lead: float, error: float) -> tuple[float, float]:
+    """The bounds for a lead with this standard error, within the range that it can have."""
+    limit = math.inf if metric in LOSSES else 1.0
+    return max(-limit, lead - Z_95 * error), min(limit, lead + Z_95 * error)
+
+
+def includes_zero(interval: tuple[float, float]) -> bool:
+    return interval[0] <= 0 <= interval[1]
+
+
 def compute_interval(
     first: float, first_records: float, second: float, second_records: float
 ) -> tuple[float, float]:

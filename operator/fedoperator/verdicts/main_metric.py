@@ -107,14 +107,31 @@ def choose_deciding(
     """The score among `names` by which a recipe's verdict goes. If a site has kept all of
     `DECIDING_SCORES` to itself, that is the main one of the others."""
     # With one label for each record, micro-F1 is only another name for the accuracy.
-    is_single_label = "micro_f1" in names and all(
-        math.isclose(model.get("accuracy", 0), model.get("micro_f1", 0)) for model in models
-    )
+    is_single_label = "micro_f1" in names and _equals_accuracy("micro_f1", models)
     telling = [name for name in DECIDING_SCORES if is_single_label or not is_weak(name, models)]
     for name in (*telling, *rank(models, goal)):
         if name in names and (criterion := find_criterion(name, goal)):
             return criterion
     return None
+
+
+def choose_after_accuracy(
+    names: Container[str], models: Sequence[Mapping[str, float]], goal: Goal
+) -> Criterion | None:
+    """The deciding score among `names` that can show how bad the wrong answers are, if any."""
+    later = DECIDING_SCORES[DECIDING_SCORES.index("accuracy") + 1 :]
+    name = next((one for one in later if one in names), None)
+    if name is None or _equals_accuracy(name, models):
+        return None
+    # If most answers are right, a few records make up the loss, which then varies far more than
+    # the unpaired interval assumes.
+    if is_loss(name) and any(model.get("accuracy", 0) >= 0.5 for model in models):
+        return None
+    return find_criterion(name, goal)
+
+
+def _equals_accuracy(name: str, models: Sequence[Mapping[str, float]]) -> bool:
+    return all(math.isclose(model.get("accuracy", 0), model.get(name, 0)) for model in models)
 
 
 def select_main_and_loss(ranked: Sequence[str]) -> list[str]:
