@@ -18,6 +18,7 @@ from fedoperator.controller import hub_connections
 from fedoperator.kube import api_session, errors
 from fedoperator.resources import claims
 from fedoperator.resources.labels import attempt_key
+from fedoperator.resources.pod_status import PREPARING_EXIT
 from fedoperator.rounds.observed import HubReport, WorkloadState
 from fedtrain.contract import OUTPUT_CHECKED, Message
 from tests.support.controller import harness, job_statuses
@@ -423,6 +424,30 @@ async def test_a_retry_moves_to_a_sound_node_and_still_runs_if_there_is_no_other
 
 
 @pytest.mark.release
+async def replace_binding_pod(cluster):
+    """End the pod that has bound the exchange beside the output, and return the hub's pod."""
+    (first,) = await cluster.scheduled("prepare")
+    assert claims.list_mounted(first["spec"]) == [EXCHANGE, "models"]
+    await cluster._write_pod_status(first, job_statuses.ended(first, PREPARING_EXIT, Message()))
+    (hub,) = await cluster.scheduled("prepare")
+    assert claims.list_mounted(hub["spec"]) == [EXCHANGE]
+    return hub
+
+
+async def test_a_served_exchange_is_made_in_the_zone_of_an_output_whose_node_is_gone(cluster):
+    await cluster.add_node("east", cpu=64, zone="east")  # which the scheduler favors
+    for name in ("old", "west"):
+        await cluster.add_node(name, cpu=2, zone="west")
+    await cluster.add_claim("models", "old")
+    await cluster.provision("models")
+    await cluster.api.request("DELETE", f"/api/v1/nodes/{cluster.node('old')}")
+    training = on_disks(exchange={"size": "1Gi", "storageClassName": "disk", "access": "Served"})
+    training["spec"]["output"] = {"claimName": "models"}
+    await cluster.apply(training)
+    assert await cluster.provision() == cluster.node("west")
+    assert nodes_of([await replace_binding_pod(cluster)]) == {"west"}
+
+
 async def test_served_members_and_an_output_in_two_zones_get_nodes_and_the_hub_follows_its_disk(
     cluster, monkeypatch
 ):
@@ -446,7 +471,7 @@ async def test_served_members_and_an_output_in_two_zones_get_nodes_and_the_hub_f
     await cluster.apply(training)
 
     assert await cluster.provision() == cluster.node("west")
-    (hub,) = await cluster.scheduled("prepare")
+    hub = await replace_binding_pod(cluster)
     ready = {"conditions": [{"type": "Ready", "status": "True"}]}
     await cluster._write_pod_status(hub, job_statuses.running(hub) | ready)
 

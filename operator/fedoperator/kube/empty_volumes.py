@@ -17,7 +17,7 @@ import json
 
 from fedoperator.api.security import DEFAULT_ID
 from fedoperator.kube import volume_check
-from fedoperator.resources import placement
+from fedoperator.resources import placement, volume_conflicts
 from fedoperator.resources.metadata import Object, View
 from fedoperator.resources.pod_status import PREPARING_EXIT
 from fedoperator.rounds.observed import PREPARING_VOLUME, WorkloadStatus
@@ -70,6 +70,25 @@ def add_step(job: Object, previous: WorkloadStatus | None) -> None:
         container.pop("args", None)
     else:
         container["command"] = [*check, *container["command"]]
+    _report_early_end(job)
+
+
+def bind_beside(job: Object, claim: str, *, is_output: bool) -> None:
+    """Let a Job end as soon as its claims are bound, in the zone of the disk `claim`.
+
+    Only the scheduler knows that zone, and it heeds a volume that nothing mounts. A pod that stayed
+    would keep the disk attached to its node.
+    """
+    pod = job["spec"]["template"]["spec"]
+    name = volume_conflicts.BESIDE_OUTPUT if is_output else "beside-input"
+    source = {"claimName": claim, "readOnly": True}
+    pod["volumes"].append({"name": name, "persistentVolumeClaim": source})
+    pod["containers"][0]["command"] = ["python", "-I", "-c", f"raise SystemExit({PREPARING_EXIT})"]
+    _report_early_end(job)
+
+
+def _report_early_end(job: Object) -> None:
+    container = job["spec"]["template"]["spec"]["containers"][0]
     # With a rule, the Job's condition has the exit code even after its pods are gone.
     codes = {"containerName": container["name"], "operator": "In", "values": [PREPARING_EXIT]}
     job["spec"]["podFailurePolicy"]["rules"].append({"action": "FailJob", "onExitCodes": codes})

@@ -22,6 +22,8 @@ def hash_settings(training: Training, role: Role, defaults: PodDefaults) -> str:
     settings: object
     if role is Role.PREPARE:
         settings = pod_settings.resolve_settings(training, defaults).spec["securityContext"]
+        if training.spec.exchange.is_served and training.spec.output is not None:
+            settings = [settings, training.spec.output.claim_name]  # it may wait for that zone
     elif role is Role.FETCH:
         settings = [one.to_dict() for one in pod_settings.resolve_fetch_egress(training, defaults)]
         if not settings and training.spec.network.policy != "None":

@@ -12,6 +12,9 @@ from fedtrain.contract import Role
 MULTI_ATTACH = "MultiAttach"
 """Reason of an attempt that is repeated on another node, because of where its volume is."""
 
+BESIDE_OUTPUT = "beside-output"
+"""The volume by which the pod that binds a served exchange gets into the output's zone."""
+
 _UNBOUND = re.compile("unbound immediate|binding volumes|volumes to bind|enough free storage")
 _ELSEWHERE = re.compile(
     r"volume node affinity|PersistentVolume's node affinity|volume zone|\[VolumeBinding\]"
@@ -82,7 +85,8 @@ def explain_unschedulable(
     places = ", ".join(_describe_place(claim, pods) for claim in bound)
     cause = re.split(r"\. (?:no new claims|preemption:)", problem.message)[0].rstrip(".")
     start = f"the pod must run where its ReadWriteOnce claims are: {places}. {cause}"
-    if get_label(pod, ROLE_LABEL) == Role.OUTPUT:
+    is_beside_output = any(one["name"] == BESIDE_OUTPUT for one in pod["spec"]["volumes"])
+    if get_label(pod, ROLE_LABEL) == Role.OUTPUT or is_beside_output:
         cure = "set spec.output.claimName to a new claim, or to a ReadWriteMany one"
         if not is_full and _are_apart(pod, bound):
             return Problem(reason=VOLUME_CONFLICT, message=f"{start}. To cure this, {cure}")
