@@ -90,6 +90,23 @@ def test_a_shared_model_that_lost_is_not_recommended(shared, alone):
         assert not re.search("fedtrain (export|predict)", said)
 
 
+def test_a_shared_model_that_gets_nothing_right_is_not_recommended():
+    said = show(finish([0.0, 0.0], alone=0.2, records=5, recipe=RECIPE))
+    assert "too close to tell" in said
+    assert HAS_LOST in said
+
+
+def test_a_continued_training_is_not_told_to_add_the_baseline_alone():
+    training = finish([0.1, 0.9], recipe=RECIPE, evaluation=INITIAL).training
+    model = training.spec.model.replace(earlier="first")
+    continued = training.replace(spec=training.spec.replace(model=model))
+    first, second = (
+        console.format_result(one, None, None, commands=COMMANDS) for one in (training, continued)
+    )
+    assert "add the baseline Alone" in first
+    assert "These verdicts compare with INITIAL, the earlier model." in second
+
+
 def test_an_untested_metric_stands_beside_the_command_and_does_not_withhold_it():
     alone, shared = {"accuracy": 1.0, "macro_f1": 1.0}, {"accuracy": 16 / 17, "macro_f1": 0.9}
     rows = {"north": OwnScores(alone=alone, together=shared, records={"alone": 17, "together": 17})}

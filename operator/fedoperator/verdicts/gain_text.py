@@ -46,7 +46,7 @@ def describe_evidence(gain: Gain) -> str:
     if gain.is_equal_mean:
         text += ", with each participant counting equally"
     if gain.is_record_mean:
-        text += ", as a mean over participants"
+        text += ", as a mean over participants by test records"
     if gain.interval and gain.criterion.metric in LOSSES:
         text += f"; 95% interval {gain.interval[0]:+.3g} to {gain.interval[1]:+.3g}"
     elif gain.interval:

@@ -75,6 +75,10 @@ def has_lost(gains: Gains) -> bool:
     """Whether no view should suggest using the shared model."""
     if gains.constant and not gains.constant.is_beaten:
         return True
+    verdicts = gains.participants.values()
+    is_never_right = all(one.together == 0 and not one.criterion.less_is_better for one in verdicts)
+    if is_never_right and any(one.is_behind for one in verdicts):
+        return True
     losers = list_losers(gains)
     others = (one for name, one in gains.participants.items() if name not in losers)
     return bool(losers) and not any(one.is_ahead for one in others)
