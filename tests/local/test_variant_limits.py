@@ -98,3 +98,16 @@ def test_a_run_whose_folder_is_unknown_counts_by_its_names(project, tmp_path, ch
     if change == "damaged":
         Path(project, "out/training.yaml").write_text("")
     assert start(project, "faster")[0].limit.epsilon == 20
+
+
+@pytest.mark.parametrize("settings", [[], ["model.from={project}/out"]], ids=["variant", "later"])
+def test_a_lowered_limit_reaches_a_run_unless_the_owner_has_set_one_there(project, settings):
+    settings = [one.format(project=project) for one in settings]
+    for scratch in project.glob("out/scratch/*"):
+        ledger.set_limit(scratch, 20, 1e-5)
+    assert start(project, "faster", settings)[0].limit.epsilon == 20
+    set_limit(project / "out", 15)
+    assert start(project, "faster", settings)[0].limit.epsilon == 15
+    set_limit(project / "faster", 15)
+    set_limit(project / "out", 10)
+    assert start(project, "faster", settings)[0].limit.epsilon == 15

@@ -73,19 +73,26 @@ def _copy_earlier(
             if not any(file_status.is_dir(one / ledger.FOLDER) for one in (source, *related)):
                 continue
             own = scratch.create(machine.folder, party.name, party.scratch, machine.claims)
-            _import_all([source, *related], own, ledger.read(own).own_limit or first.own_limit)
+            _import_all([source, *related], own, first.own_limit)
             gaps.declare_other_people(own, gaps.read_other_people(source))
         except (ledger.LedgerError, OSError) as error:
             what = f"the earlier privacy ledger of {party.name} cannot be copied"
             raise UsageError(f"spec.model.from: {what}: {error}; restore it") from error
 
 
-def _import_all(sources: Iterable[Path], own: Path, limit: ledger.Limit | None) -> None:
-    """Without a `limit`, `own` gets the lowest of the sources. Raises LedgerError and OSError."""
+def _import_all(sources: Iterable[Path], own: Path, inherited: ledger.Limit | None = None) -> None:
+    """A limit that the owner has set in `own` stays. Any other is a copy, which can only fall: to
+    the `inherited` one, or else to the lowest of the sources. Raises LedgerError and OSError."""
+    limit = ledger.read(own).own_limit
+    if limit is None:
+        ledger.mark_limit_as_copied(own)
+        limit = inherited
+    elif ledger.has_copied_limit(own):
+        limit = None if inherited is None else limit.tighten(inherited)
     for source in sources:
         ledger.import_entries(source, own)
     if limit is not None:  # an older ledger's lower limit was raised on purpose
-        ledger.set_limit(own, limit.epsilon, limit.delta)
+        ledger.update(own, lambda known: replace(known, own_limit=limit))
 
 
 def _copy_variants(
@@ -107,7 +114,7 @@ def _copy_variants(
     if is_limited or limited:
         _follow_claim(training, party, limited, machine, "privacy")
         own = scratch.create(machine.folder, party.name, party.scratch, machine.claims)
-        _import_all(variants, own, ledger.read(own).own_limit)
+        _import_all(variants, own)
 
 
 def _follow_claim(

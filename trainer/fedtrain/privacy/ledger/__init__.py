@@ -9,6 +9,7 @@ Each participant has a ledger in a folder, usually its scratch volume:
     privacy/counts.json      the noisy count of people of each training
     privacy/unbounded.json   trainings that worked, or may work, without a privacy budget
     privacy/limit.json       the owner's limit for all trainings together
+    privacy/copied.json      exists if that limit is only a copy from another ledger
 
 At a site, these folders are the subfolders of one folder, which `mark_site` marks. A training's
 budget counts for each participant, but a limit counts for the site: all ledgers add up, and every
@@ -29,6 +30,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from fedtrain.common import file_status
 from fedtrain.privacy.accounting import format_epsilon
 from fedtrain.privacy.ledger import files as ledger_files
 from fedtrain.privacy.ledger import ids as ledger_ids
@@ -44,6 +46,7 @@ from fedtrain.privacy.ledger.entries import (
 )
 from fedtrain.privacy.ledger.errors import BudgetChangedError, BudgetSpentError, SharedNoiseError
 from fedtrain.privacy.ledger.files import (
+    COPIED_FILE,
     COUNTS_FILE,
     FILES,
     FOLDER,
@@ -88,8 +91,10 @@ __all__ = [
     "copy_site",
     "find_site",
     "format_epsilon",
+    "has_copied_limit",
     "import_entries",
     "list_site",
+    "mark_limit_as_copied",
     "mark_site",
     "parse",
     "read",
@@ -153,6 +158,18 @@ def set_limit(folder: Path, epsilon: float, delta: float) -> None:
     limit = Limit(epsilon=float(epsilon), delta=float(delta))
     with ledger_files.locked(folder):
         ledger_files.write_document(folder, LIMIT_FILE, dataclasses.asdict(limit))
+        ledger_files.remove_document(folder, COPIED_FILE)
+
+
+def mark_limit_as_copied(folder: Path) -> None:
+    """Note that any limit in `folder` is another ledger's, until `set_limit`. Raises OSError."""
+    with ledger_files.locked(folder):
+        ledger_files.write_document(folder, COPIED_FILE, {})
+
+
+def has_copied_limit(folder: Path) -> bool:
+    """Whether `mark_limit_as_copied` still holds. Raises OSError."""
+    return file_status.exists(folder / FOLDER / COPIED_FILE)
 
 
 def import_entries(source: Path, folder: Path) -> None:
