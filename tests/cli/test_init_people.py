@@ -11,7 +11,7 @@ from fedoperator.common.errors import UsageError
 from fedoperator.local import validation
 from fedoperator.runtime import data_check
 from tests.support.init_command import _in_empty_folder, init, read_records, read_spec
-from tests.support.init_projects import write_table
+from tests.support.init_projects import read_places, write_table
 
 __all__ = ["_in_empty_folder", "init"]  # fixtures
 
@@ -119,6 +119,69 @@ def test_a_second_project_asks_once_ids_begin_to_recur(init):
     as_people, _ = list_commands(init(later, "--from=first", code=1))
     init(*as_people)
     assert len({(side, record["patient_id"]) for _, side, record in read_records()}) == 120
+
+
+def later_visits(ids, name="later.csv"):
+    """Another note for each ID."""
+    return write_table([one | {"note": f"Later: {one['note']}"} for one in visits(ids)], name)
+
+
+def list_people(project, side):
+    return {note.split()[-1] for note in read_places(project, side, "note")}
+
+
+PATIENTS = [f"P{n:04}" for n in range(200)]
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize("write", [write_table, write_lines])
+def test_ids_that_return_in_a_later_export_stop_init_and_keep_their_sides(init, write):
+    init(write(visits(PATIENTS)), *COLUMNS, "--out=first")
+    assert not any("P00" in file.read_text() for file in Path("first/data/.init").iterdir())
+    words = (later_visits(PATIENTS), "--from=first", "--out=second")
+    as_people, as_others = list_commands(init(*words, code=1))
+    init(*as_people)
+    assert list_people("second", "test") == list_people("first", "test")
+    init(*as_others, "--out=other")
+
+
+@pytest.mark.promise
+def test_a_third_project_knows_the_people_of_the_first(init):
+    init(write_table(visits(PATIENTS)), *COLUMNS, "--out=first")
+    init(later_visits(range(100)), "--from=first", "--out=second")
+    words = (later_visits(PATIENTS), "--from=second", "--out=third")
+    as_people, _ = list_commands(init(*words, code=1))
+    init(*as_people)
+    assert not list_people("third", "test") & list_people("first", "train")
+
+
+def test_neither_the_same_record_nor_the_id_of_another_member_is_a_return(init):
+    ids = {"north.csv": PATIENTS[:100], "south.csv": PATIENTS[100:]}
+    files = [write_table(visits(own), name) for name, own in ids.items()]
+    init(*files, *COLUMNS, "--out=first")
+    init(*files, "--from=first", "--out=same")
+    for name, others in zip(files, reversed(ids.values()), strict=True):
+        later_visits(others, name)
+    init(*files, "--from=first", "--ids=shared", "--out=second", code=1)
+    init(*files, "--from=first", "--out=second")
+
+
+@pytest.mark.parametrize("flags", [(), ("--person=patient_id",)])
+def test_init_says_that_an_older_project_has_not_noted_its_people(init, flags):
+    init(write_table(visits(PATIENTS)), *COLUMNS, "--out=first")
+    words = (later_visits(range(100)), "--from=first", *flags)
+    assert "has no IDs" not in init(*words, "--out=known")
+    Path("first/data/.init/people.txt").unlink()
+    assert "has no IDs" in init(*words, "--out=unknown")
+
+
+@pytest.mark.parametrize("names", [["all.csv"], ["north.csv", "south.csv"]])
+def test_a_refusal_says_that_the_earlier_model_has_learned_everybody(init, names):
+    files = [write_table(visits([f"{name}{n}" for n in THRICE] * 4), name) for name in names]
+    init(*files, *COLUMNS, "--no-person", "--out=first")
+    Path("first/data/.init/people.txt").unlink(missing_ok=True)  # as in a project of 0.12.0
+    refusal = init(*files, "--from=first", "--person=patient_id", "--out=second", code=1)
+    assert all(one in refusal for one in ("has learned", "new people", "without --from"))
 
 
 def a_held_out_training(model=(), **data):

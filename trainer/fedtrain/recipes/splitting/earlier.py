@@ -1,16 +1,17 @@
 """Knows what earlier projects have trained and tested on, for `fedtrain init --from`.
 
 The last project's data is read as it is. That of its own predecessors may be gone, so each project
-keeps the hashes of what they have trained on, with the participant, in `LEARNED_FILE`.
+keeps the hashes of what they have trained on, with the participant, in `LEARNED_FILE`. Its data
+has no column of IDs that no flag has named, so `PEOPLE_FILE` keeps their hashes and sides.
 """
 
 import re
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from fedtrain.contract.splitting import LEARNED_FILE
+from fedtrain.contract.splitting import LEARNED_FILE, PEOPLE_FILE
 from fedtrain.recipes.data.columns import fold_text
 from fedtrain.recipes.splitting.discovery import SplitError
 from fedtrain.recipes.splitting.sides import hash_name
@@ -112,11 +113,32 @@ class EarlierRecords:
         except ValueError:
             raise SplitError(f"--from: {data / LEARNED_FILE} is damaged; restore it") from None
 
+    def read_people(self, data: Path) -> None:
+        """Add the IDs that `write_people` has noted for the project with this data."""
+        try:
+            for line in (data / PEOPLE_FILE).read_text("ascii").splitlines():
+                key, participant, side = line.split()
+                if side == "test":
+                    self._tested[bytes.fromhex(key)].append(participant)
+                else:
+                    self._add_trained(bytes.fromhex(key), participant)
+        except ValueError:
+            raise SplitError(f"--from: {data / PEOPLE_FILE} is damaged; restore it") from None
+
     def write_learned(self, data: Path) -> None:
         (data / LEARNED_FILE).parent.mkdir(exist_ok=True)
         with (data / LEARNED_FILE).open("x", encoding="ascii") as file:
             for key, participants in self._trained.items():
                 file.writelines(f"{key.hex()} {name}\n" for name in participants)
+
+
+def write_people(data: Path, people: Iterable[tuple[str, str, bool]]) -> None:
+    """`people` has each person's name and participant, and whether the record is for testing."""
+    (data / PEOPLE_FILE).parent.mkdir(exist_ok=True)
+    with (data / PEOPLE_FILE).open("x", encoding="ascii") as file:
+        for person, participant, is_test in people:
+            side = "test" if is_test else "train"
+            file.write(f"{hash_name(person).hex()} {participant} {side}\n")
 
 
 def _look_up(participants: Mapping[bytes, list[str]], record: Identity) -> list[list[str]]:

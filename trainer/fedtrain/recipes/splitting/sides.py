@@ -38,6 +38,9 @@ class Sides:
         """Note the side of one of the group's records in an earlier project. Training wins."""
         (self._tested if is_test else self._learned).add(hash_name(group))
 
+    def is_learned(self, group: str) -> bool:
+        return hash_name(group) in self._learned
+
     def choose_tests(self, participants: int) -> set[bytes]:
         """The groups whose ranks are in the lowest fifth, and for each participant at least one,
         but none that an earlier project has trained on.
