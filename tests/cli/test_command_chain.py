@@ -1,4 +1,8 @@
-"""Each of `init`, `site invite`, `validate` and `plan` accepts what the one before it wrote."""
+"""Each of `init`, `site invite`, `validate` and `plan` accepts what the one before it wrote.
+
+Neither `validate` nor `plan` looks at an earlier training, so cases with --from belong in
+test_second_training.py.
+"""
 
 import json
 import shlex

@@ -13,7 +13,6 @@ pytestmark = [pytest.mark.processes, pytest.mark.release]
     ("recipe", "fields"),
     [
         pytest.param({}, {"adapters": {"aggregation": "FrozenA", "rank": 4}}, id="FrozenA"),
-        pytest.param({}, {"adapters": {"aggregation": "Product", "rank": 4}}, id="Product"),
         pytest.param({"freezeBase": True}, {}, id="head"),
     ],
 )

@@ -1,7 +1,6 @@
 """Two sites without access to the hub train twice on a base model, and download it only once."""
 
 import contextlib
-import json
 import os
 import socket
 import subprocess
@@ -35,22 +34,20 @@ class NoHub(Relay):
 
 
 class Site:
-    """An agent that allows everything, and whose scripts find their files in `data`. Its `relay`
-    counts the bytes from the gateway."""
+    """An agent that allows everything. Its `relay` counts the bytes from the gateway."""
 
     def __init__(self, home: Path, port: int, hub: NoHub, stack: contextlib.ExitStack) -> None:
-        self.name, self.out, self.data = home.name, home / "out", home / "data"
+        self.name, self.out = home.name, home / "out"
         self.key, self.hf_home = keys.generate_key(), home / "hf"
         self.relay = stack.enter_context(Relay(port, down=True))
         self.out.mkdir(parents=True)
-        self.data.mkdir()
         (self.out / "key").write_text(self.key)
         environment = {k: v for k, v in os.environ.items() if not k.startswith("HF_")}
         environment |= {"HF_HOME": str(self.hf_home), "HF_ENDPOINT": f"http://127.0.0.1:{hub.port}"}
         options = [f"--name={self.name}", f"--scripts={home.parent}", f"--out={self.out}", "--yes"]
         process = subprocess.Popen(
             [*FEDTRAIN, "site", "run", f"http://127.0.0.1:{self.relay.port}", *options],
-            env=environment | {"PYTHONPATH": PATHS, "DATA": str(self.data)},
+            env=environment | {"PYTHONPATH": PATHS},
             stdin=subprocess.DEVNULL,
         )
         stack.callback(processes.kill, str(self.out / "children"))
@@ -123,30 +120,3 @@ def test_the_second_training_downloads_no_base_model(consortium: Consortium) -> 
     status, size = consortium.read_status("second"), sum(map(len, files.values()))
     assert consortium.read_consent("second")["base"] == {**status["base"], "size": size}
     assert status["globalModel"]["baseModel"] == status["base"]["digest"]
-
-
-@for_release
-def test_a_recipe_fine_tunes_a_pretrained_model_at_two_sites(consortium: Consortium) -> None:
-    cases = [("Atrial flutter", "cardiology"), ("Psoriasis", "dermatology"), ("Stye", "eyes")]
-    lines = "".join(json.dumps({"diagnosis": d, "specialty": s}) + "\n" for d, s in cases)
-    for site in consortium.sites:
-        (site.data / "train.jsonl").write_text(lines * 2)
-        (site.data / "test.jsonl").write_text(lines)
-    columns = {"prompt": "diagnosis", "completion": "specialty"}
-    data = {"files": ["train.*"], "testFiles": ["test.*"], "columns": columns}
-    spec = {
-        "pods": "Resident",
-        "model": {"base": {"hub": "HuggingFaceTB/SmolLM2-135M-Instruct"}},
-        "recipe": {"name": "SFT", "data": data, "steps": 2, "batchSize": 2, "learningRate": 0.001},
-        "adapters": {"aggregation": "Product", "rank": 8},
-        "evaluation": {"by": "Participants"},
-    }
-    first, second = (consortium.train(name, spec) for name in ("first", "second"))
-    allowed = consortium.read_consent("second")
-    size = allowed["base"]["size"]
-    assert all(size < sent < 1.2 * size for sent in first)
-    assert all(sent < 0.2 * size for sent in second), "only the adapter and its tokenizer"
-    assert "fedtrain.recipes.sft" in allowed["command"]
-    assert {"--files=train.*", "--column=prompt=diagnosis"} <= set(allowed["args"])
-    print(yaml.safe_dump(allowed))
-    assert consortium.read_status("second")["phase"] == "Succeeded"

@@ -52,7 +52,11 @@ def prepare_run(project, out="out", settings=()):
 
 
 def finish(project, out="out", phase="Succeeded", settings=()):
-    """Leave what a run leaves, without a process. Each participant's ledger gets one entry."""
+    """Leave what a run leaves, without a process. Each participant's ledger gets one entry.
+
+    The model is an empty file, so this suits only tests of manifests, splits and ledgers. Whether a
+    training can start from an earlier model is for tests/docs/test_journey.py.
+    """
     training, machine = prepare_run(project, out, settings)
     folder, earlier = machine.folder, training.status.earlier
     with folder.lock():
