@@ -60,7 +60,8 @@ def test_settings_columns_and_labels_carry_over_to_a_new_member(init):
     first["spec"]["model"]["from"] = str(run.root)
     first["spec"]["recipe"]["labels"] = ["m", "x", "b"]
     first["spec"]["evaluation"]["baselines"].remove("Alone")
-    first["spec"]["participants"].append({"name": "d", "data": {"claimName": "d"}})
+    claims = {"data": {"claimName": "d"}, "scratch": {"claimName": "d-scratch"}}
+    first["spec"]["participants"].append({"name": "d", **claims})
     assert second["spec"] | {"pods": None} == first["spec"] | {"pods": None}
     assert "New labels: 'b'\nNew participants: d\n" in printed
     assert prepare_run("2")[0].status.earlier.folder == str(run.root)
@@ -375,10 +376,8 @@ def test_a_round_needs_from_and_no_flag_is_abbreviated(init):
 def test_a_budget_of_only_the_run_or_only_the_manifest_is_not_dropped(init, lacking, keeping):
     init(write_table(tickets(range(150))), *BY_BRANCH, "--person=who", "--out=first")
     edit_spec("first", keep={}, evaluation={"by": "Participants"})
-    spec = read_manifest("first")["spec"]
-    members = [one | {"scratch": {"claimName": f"{one['name']}-s"}} for one in spec["participants"]]
     privacy = {"budget": {"epsilon": 3, "delta": 1e-5}}
-    edit_spec("first", participants=members, **({"privacy": privacy} if keeping == "first" else {}))
+    edit_spec("first", **({"privacy": privacy} if keeping == "first" else {}))
     finish("first", settings=[f"privacy={json.dumps(None if keeping == 'first' else privacy)}"])
     assert "privacy budget" in init("tickets.csv", f"--from={lacking}", "--out=2", code=1)
     init("tickets.csv", f"--from={keeping}", "--round=1", "--out=2")

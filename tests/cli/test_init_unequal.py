@@ -37,7 +37,6 @@ def test_members_of_any_size_get_short_rounds(init, large, labeled, rounds):
     assert (spec.recipe.learning_rate, spec.recipe.schedule, spec.fine_tune) == (None, None, None)
     assert of_spec.list_warnings(spec) == []
     assert "warning" not in printed
-    assert "add scratch" in Path("federation.yaml").read_text()
 
 
 def test_pooled_files_train_like_their_federation(init):

@@ -82,12 +82,10 @@ def build_spec(
         spec["privacy"] |= {key: fresh["privacy"][key] for key in ("roster", "keyHolders")}
         spec["quorum"] = spec.get("quorum", {}) | fresh["quorum"]
     known = {one["name"]: one for one in spec["participants"]}
-    has_scratches = all("scratch" in one for one in known.values())
     spec["participants"] = []
     for one in fresh["participants"]:
-        scratch = {"scratch": {"claimName": f"{one['name']}-scratch"}} if has_scratches else {}
         own = known.get(one["name"], {})
-        spec["participants"].append(one | scratch | own | {"data": one["data"]})
+        spec["participants"].append(one | own | {"data": one["data"]})
     return spec
 
 
