@@ -85,7 +85,8 @@ def explain_unschedulable(
     places = ", ".join(_describe_place(claim, pods) for claim in bound)
     cause = re.split(r"\. (?:no new claims|preemption:)", problem.message)[0].rstrip(".")
     start = f"the pod must run where its ReadWriteOnce claims are: {places}. {cause}"
-    is_beside_output = any(one["name"] == BESIDE_OUTPUT for one in pod["spec"]["volumes"])
+    volumes = pod["spec"].get("volumes", ())
+    is_beside_output = any(one["name"] == BESIDE_OUTPUT for one in volumes)
     if get_label(pod, ROLE_LABEL) == Role.OUTPUT or is_beside_output:
         cure = "set spec.output.claimName to a new claim, or to a ReadWriteMany one"
         if not is_full and _are_apart(pod, bound):
