@@ -65,6 +65,16 @@ def test_a_served_trainings_scratch_also_holds_the_base_and_the_copies(plan):
     assert served - mounted == pytest.approx(2 * WEIGHTS + 12 * ADAPTER, rel=1e-3)
 
 
+def test_only_participants_without_scratch_count_for_the_temporary_disks(plan):
+    bare = [{"name": name, "data": {"claimName": name}} for name in ("south", "west")]
+    spec = {"adapters": {"rank": 16}, "participants": [a_participant("north"), *bare]}
+    spec["exchange"] = {"size": "30Gi", "access": "Served"}
+    site = read(plan, **spec)["site"]
+    assert site["disks"] == 2
+    assert 2 * WEIGHTS < site["disk"] < 3 * WEIGHTS
+    assert "for each participant without scratch" in plan.run(**spec)[1]
+
+
 def test_the_share_counts_every_stage_and_the_checkpoints(plan):
     time = read(plan, *SPEEDS, **ALL_WEIGHTS)["round"]
     assert time["idle"]["upload"] == pytest.approx(33.1, abs=0.1)

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from fedoperator.resources import claims, job_status, jobs
+from fedoperator.resources import claims, job_status, jobs, refusals
 from fedtrain.contract import Role
 from tests.support.rounds.resident_simulator import ResidentCluster
 from tests.support.rounds.simulator import a_training
@@ -68,3 +68,11 @@ def test_only_the_last_failure_keeps_its_disk_until_the_member_succeeds(pods):
         assert ended == [job]
     cluster.succeed_all(Role.TRAIN)
     assert job not in cluster.jobs
+
+
+def test_a_quota_that_refuses_the_disk_is_named():
+    cause = "exceeded quota: disks, requested: requests.storage=11Gi"
+    message = f'ephemeral volume copy: create PVC a-copy: "a-copy" is forbidden: {cause}'
+    event = {"reason": "FailedBinding", "message": message, "lastTimestamp": "2027-01-01T00:00:00Z"}
+    assert f"is refused: {cause}; raise" in refusals.explain_temporary_disk([event]).message
+    assert refusals.explain_temporary_disk([event | {"reason": "Scheduled"}]) is None
