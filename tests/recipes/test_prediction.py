@@ -300,7 +300,9 @@ def test_a_workbook_has_the_answers_of_standard_output(model, predict, tmp_path)
 
 
 @pytest.mark.parametrize(
-    ("content", "cause"), [("n,Message\n1,\n", "no usable"), ("Message\nw10\nw\f1\n", "row 3")]
+    ("content", "cause"),
+    [("n,Message\n1,\n", "no usable"), (f"n,Message\n1,w10\n{'x' * 32_768},w1\n", "row 3")],
+    ids=["empty", "long cell"],
 )
 def test_a_failure_leaves_the_earlier_output(model, predict, tmp_path, content, cause):
     (file := tmp_path / "a.csv").write_text(content)
