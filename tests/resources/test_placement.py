@@ -71,3 +71,15 @@ def test_only_volumes_on_different_nodes_are_a_conflict_for_the_output(nodes, ot
     problem = Problem(reason="Unschedulable", message=text)
     found = volume_conflicts.explain_unschedulable(problem, pod, single, [])
     assert (found.reason, "spec.output.claimName" in found.message) == (reason, True)
+
+
+@pytest.mark.parametrize(("role", "is_advised"), [("train", True), ("prepare", False)])
+def test_a_hub_that_cannot_reach_its_disk_is_not_told_to_serve_it(role, is_advised):
+    about = {"name": "a-exchange", "labels": {"fedtrain.dev/training": "a"}}
+    claim = {"metadata": about, "spec": {"volumeName": "disk"}}
+    pod = {"metadata": {"labels": {"fedtrain.dev/role": role}}, "spec": {}}
+    text = "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity"
+    problem = Problem(reason="Unschedulable", message=text)
+    found = volume_conflicts.explain_unschedulable(problem, pod, [claim], [])
+    assert found.reason == "VolumeNodeConflict"
+    assert ("exchange.access: Served" in found.message) == is_advised

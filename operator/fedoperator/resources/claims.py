@@ -158,12 +158,13 @@ def compare(existing: View, wanted: View) -> Problem | None:
     return Problem(reason="ClaimDiffers", message=message)
 
 
-def describe_sharing(single: Sequence[View]) -> str:
+def describe_sharing(single: Sequence[View], *, does_serving_help: bool = True) -> str:
     """What to change so that pods with these single-node claims can run on other nodes."""
     steps = []
     if any(map(_is_from_spec, single)):
+        served = "exchange.access: Served, or with " if does_serving_help else ""
         steps.append(
-            "create a new training with exchange.access: Served, or with exchange.accessModes: "
+            f"create a new training with {served}exchange.accessModes: "
             "[ReadWriteMany] and an exchange.storageClassName that offers it"
         )
     if others := [claim["metadata"]["name"] for claim in single if not _is_from_spec(claim)]:

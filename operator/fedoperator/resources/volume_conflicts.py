@@ -102,10 +102,12 @@ def explain_unschedulable(
         if component := placement.CHART_CLAIMS.get(claim["metadata"]["name"]):
             key = "nodeSelector" if component == "agent" else f"{component}.nodeSelector"
             remedy += f"; the chart's {key} places the {component}, and so its volume"
+    # The hub needs the volume's node in any case, but a served one shares it with fewer pods.
+    does_serving_help = is_full or get_label(pod, ROLE_LABEL) != Role.PREPARE
     message = (
         f"{start}. To run it there, {remedy}. If it is the wrong node, set trainer.nodeSelector, "
         "and create the training and its claims again, unless they hold results or a ledger; "
-        f"{claims.describe_sharing(bound)}"
+        f"{claims.describe_sharing(bound, does_serving_help=does_serving_help)}"
     )
     # On a full node, the pod may still get its turn.
     return Problem(reason=problem.reason if is_full else VOLUME_CONFLICT, message=message)
