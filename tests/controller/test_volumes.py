@@ -8,14 +8,17 @@ import contextlib
 import json
 import subprocess
 import time
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from benchmarks.operated import world
 from devcluster import binaries, played
-from fedoperator.controller import hub_connections
+from fedoperator.api.training import Training
+from fedoperator.controller import hub_connections, job_observer
 from fedoperator.kube import api_session, errors
+from fedoperator.kube.async_client import AsyncKubeClient
+from fedoperator.kube.volume_tracker import VolumeTracker
 from fedoperator.resources import claims
 from fedoperator.resources.labels import attempt_key
 from fedoperator.resources.pod_status import PREPARING_EXIT
@@ -535,3 +538,18 @@ async def test_a_stuck_hub_is_removed_for_its_disk_only_if_its_node_is_lost(
         assert not await has_moved()
         await cluster.api.request("DELETE", cluster.path("pods", name), {"gracePeriodSeconds": 0})
     await cluster.until(has_moved)
+
+
+async def test_a_hubs_lost_node_is_noticed_while_no_round_awaits_it(cluster, monkeypatch):
+    await cluster.add_node("lost")
+    hub = await run_hub(cluster, monkeypatch)
+    await cluster.delete("pods", hub["metadata"]["name"])
+    job = (await cluster.jobs())["digits-prepare-0-1"] | {"status": {"ready": 0, "terminating": 1}}
+    client, training = AsyncKubeClient(cluster.api), Training.from_object(await cluster.training())
+    volumes, later = (
+        VolumeTracker(client, training.namespace),
+        datetime.now(UTC) + timedelta(hours=1),
+    )
+    (found,), _ = await job_observer.observe(client, training, [], [job], later, volumes)
+    assert found.problem is not None
+    assert found.problem.reason == "NodeLost"
