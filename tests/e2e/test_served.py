@@ -1,12 +1,14 @@
 """With ReadWriteOnce disks and enforced NetworkPolicies, two nodes give the same model as one."""
 
+import contextlib
 import json
+import shutil
 from datetime import datetime
 
 import pytest
 import yaml
 
-from devcluster import stack
+from devcluster import cluster, shell, stack
 from devcluster.layout import Layout
 from fedoperator.resources import claims
 from tests.support import e2e, readme
@@ -80,9 +82,8 @@ def train_mounted(disks, name, **spec):
     return status["globalModel"]["digest"]
 
 
-def lose_hub_at_the_gate(name, members, evicted=0):
-    """Let the members finish round 2 while no hub can run, delete `evicted` of their pods, and then
-    allow the next hub."""
+def wait_at_the_gate(name, members):
+    """The members' pods, once all have trained round 2."""
 
     def find_waiting():
         running = e2e.pods(name, "fedtrain.dev/role=train")
@@ -92,21 +93,65 @@ def lose_hub_at_the_gate(name, members, evicted=0):
         return waiting if len(waiting) == members else None
 
     e2e.wait_until("round 2", lambda: e2e.status_of(name).get("round") == 2, seconds=1800, pause=1)
-    waiting = e2e.wait_until("the gate", find_waiting, pause=2)
+    return e2e.wait_until("the gate", find_waiting, pause=2)
+
+
+def open_gate(pods):
+    for pod in pods:
+        stack.kubectl("exec", "-n", NAMESPACE, pod, "--", "touch", "/tmp/open")
+
+
+@contextlib.contextmanager
+def without_hub(name, members):
+    """Let the members finish round 2 while no hub can run, and give their pods."""
+    waiting = wait_at_the_gate(name, members)
     hub = e2e.running_pod(name, "fedtrain.dev/role=prepare")
     node = stack.get("pod", hub, "-n", NAMESPACE)["spec"]["nodeName"]
     with e2e.tainted(node, "lost=true:NoSchedule"):
         stack.kubectl("delete", "pod", hub, "-n", NAMESPACE)
-        for pod in waiting:
-            stack.kubectl("exec", "-n", NAMESPACE, pod, "--", "touch", "/tmp/open")
+        open_gate(waiting)
         for pod in waiting:
             e2e.wait_until(
                 "an upload that waits",
                 lambda pod=pod: "cannot transfer" in stack.kubectl("logs", "-n", NAMESPACE, pod),
                 pause=1,
             )
+        yield waiting
+
+
+def lose_hub_at_the_gate(name, members, evicted=0):
+    with without_hub(name, members) as waiting:
         for pod in waiting[:evicted]:
             stack.kubectl("delete", "pod", pod, "-n", NAMESPACE)
+
+
+def find_operator():
+    pods = stack.get("pods", "-n", NAMESPACE, "-l", "app.kubernetes.io/component=operator")["items"]
+    return next(pod for pod in pods if "deletionTimestamp" not in pod["metadata"])
+
+
+def start_with_a_lone_hub(disks, name):
+    """Bring a training to the gate, with only its hub on one node. Return that and the members."""
+    busy = find_operator()["spec"]["nodeName"]
+    (node,) = set(disks.nodes) - {busy}
+    with e2e.tainted(busy, "busy=true:NoSchedule"):
+        stack.apply(place(a_training(name, disks, script="gated"), [busy]))
+        e2e.running_pod(name, "fedtrain.dev/role=prepare")
+    return node, wait_at_the_gate(name, members=3)
+
+
+def wait_for_block(name, cause):
+    def is_blocked():
+        status = e2e.status_of(name)
+        assert status.get("phase") not in ("Succeeded", "Failed"), status
+        return status.get("phase") == "Blocked" and cause in status["message"] and status
+
+    status = e2e.wait_until(f"{name} blocked by {cause!r}", is_blocked, seconds=300, pause=1)
+    print(name, "was blocked:", status["reason"], status["message"])
+
+
+def end_digest(name):
+    return e2e.reaches(name, "Succeeded", seconds=300)["globalModel"]["digest"]
 
 
 @pytest.fixture(scope="module")
@@ -134,6 +179,67 @@ def test_the_next_pod_sends_the_update_of_a_deleted_one(disks, expected):
     assert [(task["attempt"], task["trainedIn"]) for task in tasks if "deletions" in task] == [
         (2, 1)
     ]
+
+
+def test_the_operator_restarts_while_uploads_wait(disks, expected):
+    stack.apply(place(a_training("restart", disks, script="gated"), disks.nodes))
+    with without_hub("restart", members=3):
+        e2e.kill(find_operator()["metadata"]["name"])
+    assert finish("restart") == expected
+
+
+def test_a_storage_quota_is_named_until_it_is_lifted(disks, expected):
+    about = {"apiVersion": "v1", "kind": "ResourceQuota"}
+    about["metadata"] = {"name": "disks", "namespace": NAMESPACE}
+    stack.apply(about | {"spec": {"hard": {"requests.storage": "1Mi"}}})
+    try:
+        e2e.wait_until("the quota", lambda: stack.get("quota", "disks", "-n", NAMESPACE)["status"])
+        stack.apply(place(a_training("quota", disks), disks.nodes))
+        wait_for_block("quota", "exceeded quota")
+    finally:
+        stack.kubectl("delete", "quota", "disks", "-n", NAMESPACE)
+    assert finish("quota") == expected
+
+
+def test_a_full_ext4_volume_is_named_until_it_has_room(disks, expected, tmp_path):
+    stack.apply(place(a_training("full", disks, script="gated"), disks.nodes))
+    with contextlib.ExitStack() as mounted:
+        with without_hub("full", members=3):
+            folder, image = e2e.find_folder("full-exchange"), tmp_path / "disk"
+            shell.run("mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-d", folder, image, "256M")
+            owner = folder.stat()
+            shell.run("mount", "-o", "loop", image, folder)
+            mounted.callback(shell.run, "umount", "--lazy", folder)
+            shutil.chown(folder, owner.st_uid, owner.st_gid)
+            folder.chmod(owner.st_mode)
+            filler = folder / "filler"
+            shell.run("fallocate", "-l", str(shutil.disk_usage(folder).free), filler)
+        wait_for_block("full", "no space is left")
+        assert e2e.status_of("full")["reason"] == "ExchangeFull"
+        filler.unlink()
+        assert end_digest("full") == expected
+
+
+def test_the_hubs_node_is_drained(disks, expected):
+    """This cluster's disks are tied to their nodes, so the hub must wait for its own."""
+    node, waiting = start_with_a_lone_hub(disks, "drained")
+    with e2e.drained(node):
+        open_gate(waiting)
+        wait_for_block("drained", "drained-exchange")
+    assert end_digest("drained") == expected
+
+
+def test_the_hubs_node_stops_answering(disks, expected):
+    """The taint evicts the hub at once, which Kubernetes would do after five minutes."""
+    node, waiting = start_with_a_lone_hub(disks, "silent")
+    cluster.stop_node(node)
+    with e2e.tainted(node, "lost=true:NoExecute"):
+        try:
+            open_gate(waiting)
+            wait_for_block("silent", "silent-exchange")
+        finally:
+            cluster.up()
+    assert end_digest("silent") == expected
 
 
 def test_with_secure_aggregation(disks):
