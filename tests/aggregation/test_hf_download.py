@@ -106,7 +106,9 @@ def test_stopped_attempts_end_at_sigterm_and_their_unfinished_files_do_not_add_u
 def test_the_files_are_published_once_and_a_second_attempt_reports_the_same(hub, tmp_path):
     code, first = run(tmp_path, hub, {"HF_ENDPOINT": hub.url, "HF_TOKEN": TOKEN})
     folder = tmp_path / "base/hub"
-    assert (code, first.result) == (0, {"commit": OLD, "digest": compute_digest(folder)})
+    size = sum(map(len, MODEL.values()))
+    expected = {"commit": OLD, "digest": compute_digest(folder), "size": size}
+    assert (code, first.result) == (0, expected)
     assert {p.name: p.read_bytes() for p in folder.glob("[!.]*") if not p.is_symlink()} == MODEL
     assert sorted(hub.downloads) == sorted(MODEL)
     assert [path.name for path in folder.parent.iterdir()] == ["hub"]
