@@ -33,21 +33,12 @@ def add_parser(commands: parsing.Commands) -> None:
         description=DESCRIPTION,
         exits={0: "shown", 1: "no model has generated answers, or they were deleted"},
     )
-    parser.add_argument(
-        "--out",
-        metavar="OUT",
-        type=Path,
-        help="--out directory of `fedtrain site run` or `fedtrain run`, or /site in the agent's "
-        "pod (default: your account's site)",
-    )
+    site_flags.add_scratch_flag(parser)
     parser.set_defaults(act=run, fail=parser.error)
 
 
 def run(options: argparse.Namespace) -> int:
-    site_flags.default_to_account(options)
-    if options.out is None:
-        options.fail("this account has no site; name one with --out")
-    scratch = options.out / "scratch"
+    scratch = site_flags.find_scratch(options)
     by_folder = defaultdict[Path, list[Path]](list)
     for model in _MODELS:
         for file in scratch.glob(f"*/*/*/{ANSWERS_FOLDER}/{model}.txt"):
