@@ -32,6 +32,7 @@ http {{
     listen {address}:{port} ssl;
     ssl_certificate {certificate};
     ssl_certificate_key {key};
+    {clients}
     location / {{ proxy_pass {gateway}; }}
   }}
 }}
@@ -39,8 +40,13 @@ http {{
 
 
 @contextlib.contextmanager
-def nginx(home: Path, gateway: str, address: str = "127.0.0.1") -> Iterator[tuple[str, Path]]:
-    """Start nginx as a proxy before the gateway; yield nginx's URL and certificate file."""
+def nginx(
+    home: Path, gateway: str, address: str = "127.0.0.1", client_ca: Path | None = None
+) -> Iterator[tuple[str, Path]]:
+    """Start nginx as a proxy before the gateway; yield nginx's URL and certificate file.
+
+    client_ca: makes nginx demand a client certificate from one of the CAs in this file.
+    """
     home.mkdir()
     certificate, key = a_certificate(home, address)
     (port,) = free_ports(1)
@@ -54,6 +60,9 @@ def nginx(home: Path, gateway: str, address: str = "127.0.0.1") -> Iterator[tupl
             certificate=certificate,
             key=key,
             gateway=gateway,
+            clients=f"ssl_verify_client on; ssl_client_certificate {client_ca};"
+            if client_ca
+            else "",
         )
     )
     process = subprocess.Popen([str(NGINX), "-c", configuration, "-e", home / "error.log"])

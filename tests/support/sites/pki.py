@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -32,6 +33,9 @@ class Issued:
     @property
     def pem(self) -> bytes:
         return self.certificate.public_bytes(PEM)
+
+    def save_with_key(self, file: Path) -> None:
+        file.write_bytes(self.file.read_bytes() + self.key_file.read_bytes())
 
 
 @dataclass(frozen=True)
@@ -106,11 +110,20 @@ class Server:
 
 
 @contextlib.contextmanager
-def _serving(answer: Callable[[socket.socket], None], tls: Issued | None) -> Iterator[Server]:
+def _serving(
+    answer: Callable[[socket.socket], None],
+    tls: Issued | None,
+    client_ca: Issued | None = None,
+    version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3,
+) -> Iterator[Server]:
     heads: list[str] = []
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     if tls is not None:
         context.load_cert_chain(tls.file, tls.key_file)
+    context.maximum_version = version
+    if client_ca is not None:
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.load_verify_locations(client_ca.file)
 
     def handle(link: socket.socket, *_: object) -> None:
         with (
@@ -130,13 +143,18 @@ def _serving(answer: Callable[[socket.socket], None], tls: Issued | None) -> Ite
             server.shutdown()
 
 
-def answering(tls: Issued | None, status: int = 200) -> contextlib.AbstractContextManager[Server]:
-    """A server that answers every request with the status and `{}`."""
+def answering(
+    tls: Issued | None, status: int = 200, **demands: Any
+) -> contextlib.AbstractContextManager[Server]:
+    """A server that answers every request with the status and `{}`. `demands` are the `client_ca`
+    whose certificates it requires, and its highest `version` of TLS."""
     answer = f"HTTP/1.1 {status} X\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{{}}"
-    return _serving(lambda client: client.sendall(answer.encode()), tls)
+    return _serving(lambda client: client.sendall(answer.encode()), tls, **demands)
 
 
-def tunneling(port: int, tls: Issued | None) -> contextlib.AbstractContextManager[Server]:
+def tunneling(
+    port: int, tls: Issued | None, **demands: Any
+) -> contextlib.AbstractContextManager[Server]:
     """A proxy that connects every CONNECT request to `port` on 127.0.0.1."""
 
     def tunnel(client: socket.socket) -> None:
@@ -147,4 +165,4 @@ def tunneling(port: int, tls: Issued | None) -> contextlib.AbstractContextManage
                     return
                 (far if ready[0] is client else client).sendall(data)
 
-    return _serving(tunnel, tls)
+    return _serving(tunnel, tls, **demands)

@@ -5,6 +5,7 @@ replace the site's keys only once they are registered, so a refused invitation c
 invitation gets its own, because the old ones may be stolen, or be known to another coordinator.
 """
 
+import contextlib
 import json
 import ssl
 import sys
@@ -21,6 +22,7 @@ from fedoperator.protocol.joining import Invitation, JoinAnswer, JoinRequest
 from fedoperator.protocol.message import Message, Name
 from fedoperator.sites.agent.transport import errors
 from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.agent.transport.client_certificate import ClientCertificate
 from fedoperator.sites.agent.transport.responses import read_json
 from fedoperator.sites.agent.transport.trust import Trust
 from fedoperator.sites.records.audit import decisions
@@ -45,6 +47,9 @@ class KeyStore(Protocol):
     def write(self, part: Part, files: Mapping[str, str | None]) -> None:
         """Write durably and in order; None deletes a file."""
 
+    def open_certificate(self) -> contextlib.AbstractContextManager[ClientCertificate]:
+        """The client certificate that the site's owner may have put beside the agent's key."""
+
 
 @dataclass(frozen=True, slots=True)
 class KeyFolder:
@@ -65,6 +70,9 @@ class KeyFolder:
                 (self.locate(part) / name).unlink(missing_ok=True)
             else:
                 replace_file(self.locate(part) / name, text, durable=True, mode=0o600)
+
+    def open_certificate(self) -> contextlib.AbstractContextManager[ClientCertificate]:
+        return contextlib.nullcontext(ClientCertificate(self.root))
 
 
 class Membership(Message):
@@ -122,9 +130,13 @@ def join(
             text = json.dumps(_generate_keys(invitation).to_document())
             store.write("joining", {draft: text})
         new = _NewKeys.from_document(json.loads(text))
-        with tempfile.NamedTemporaryFile("w") as file:
+        with tempfile.NamedTemporaryFile("w") as file, store.open_certificate() as certificate:
             print(trusted, file=file, flush=True)
-            _propose(invitation, new, Path(file.name) if trusted else None, log)
+            cas = Path(file.name) if trusted else None
+            client = GatewayClient(
+                invitation.url, invitation.name, invitation.token, cas, certificate
+            )
+            _propose(client, invitation.token, new, log)
         if new.secret_key is not None:
             store.write("identity", {UNSIGNED_FILE: None, "key": f"{new.secret_key}\n"})
         joined = Membership(
@@ -171,13 +183,11 @@ def _generate_keys(invitation: Invitation) -> _NewKeys:
     return _NewKeys(key=keys.generate_key(), secret_key=own.line, public_key=own.public.base64)
 
 
-def _propose(
-    invitation: Invitation, new: _NewKeys, ca: Path | None, log: Callable[[str], None]
-) -> None:
-    client, said = GatewayClient(invitation.url, invitation.name, invitation.token, ca), ""
+def _propose(client: GatewayClient, token: str, new: _NewKeys, log: Callable[[str], None]) -> None:
+    said = ""
     request = JoinRequest(key=keys.hash_key(new.key), public_key=new.public_key)
     try:
-        while wait := _send(client, request).replace(invitation.token, "TOKEN"):
+        while wait := _send(client, request).replace(token, "TOKEN"):
             if wait != said:
                 log(said := wait)
             time.sleep(_POLL_INTERVAL)

@@ -18,6 +18,11 @@ def explain(error: HTTPError, pool: GatewayPool, last_seen: datetime | None) -> 
     cause, proxy, gateway = connection.root_cause(error), pool.proxy, str(pool.address.netloc)
     if isinstance(cause, ssl.SSLCertVerificationError):
         return certificate_errors.explain(cause, pool, is_of_proxy=isinstance(error, ProxyError))
+    if pool.certificate and not isinstance(error, ProxyError):
+        # With TLS 1.3, an alert comes after the handshake, so it may also be an HTTPS proxy's.
+        sender = f"{gateway} or {proxy}" if proxy and proxy.address.scheme == "https" else gateway
+        if refused := pool.certificate.explain_alert(cause, sender):
+            return refused
     detail = connection.describe_failure(cause)
     if proxy is None:
         if variable := proxy_settings.find_ignored_variable(pool.address):

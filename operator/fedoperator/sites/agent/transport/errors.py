@@ -50,6 +50,10 @@ class CertificateExpired(GatewayUnavailable):
     """The gateway's certificate has expired, so the agent has sent nothing."""
 
 
+class ClientCertificateRefused(GatewayUnavailable):
+    """A proxy before the gateway demands a client certificate, or has rejected the site's."""
+
+
 class KeyRefused(GatewayUnavailable):
     """The gateway does not know the site's key."""
 
