@@ -63,9 +63,13 @@ def test_each_manifest_takes_each_protection(tmp_path, chain, source, protection
     spec, printed = chain(write_source(tmp_path, source), *words)
     privacy = spec.get("privacy", {})
     assert (privacy.get("noise"), privacy.get("keyHolders")) == (noise, holders)
+    edits = [line for line in printed.splitlines() if line.startswith("  spec.")]
+    assert [line for line in edits if ", because " not in line] == [
+        f"  spec.participants: now {', '.join(one['name'] for one in spec['participants'])}"
+    ]
     if source == "SFT":
         assert ("memorization" in spec["evaluation"]) == (noise is None)
-        assert ("removed spec.evaluation.memorization, because" in printed) == bool(noise)
+        assert ("spec.evaluation: removed memorization" in printed) == bool(noise)
     if source == "README":
         assert ("weight" in spec) == (protection == "sealed")
         assert "fineTune" in spec["personalization"]
@@ -101,7 +105,7 @@ def test_a_tuned_manifest_loses_only_what_its_protection_forbids(tmp_path, chain
     words, noise, _ = PROTECTIONS[protection]
     spec, printed = chain(file, *words)
     assert ["result" in spec, "metric" in spec["keep"]] == [noise is None] * 2
-    assert ("removed spec.result, because" in printed) == bool(noise)
+    assert ("spec.result: removed, because" in printed) == bool(noise)
     assert ["stop" in spec, "fsdp" in spec["recipe"]] == [noise is None] * 2
     assert ("optimizerState" in spec) == (noise != "Shared")
 
@@ -124,10 +128,8 @@ def test_the_tutorial_gets_a_short_summary_and_the_address_that_it_uses(tmp_path
     _, printed = chain(a_project(tmp_path, None), *shlex.split(typed[at])[3:])
     summary = printed.partition("\n\n")[0].splitlines()
     sections = "rounds recipe evaluation keep participants exchange quorum strategy privacy"
-    changed = [line.partition(":")[0] for line in summary[1:-1]]
-    assert changed == [f"  spec.{name}" for name in sections.split()], (
-        "a line for each, and no more"
-    )
+    changed = [*dict.fromkeys(line.partition(":")[0] for line in summary[1:-1])]
+    assert changed == [f"  spec.{name}" for name in sections.split()]
     assert "  spec.participants: now north, south, west" in summary
     assert any(line.startswith("  spec.strategy:") and "FedAdam" in line for line in summary)
     assert all("--listen 127.0.0.1:8443" in text for text in (printed, typed[at + 1]))

@@ -5,11 +5,13 @@ import shlex
 import shutil
 
 import pytest
+import yaml
 from cryptography import x509
 from cryptography.x509 import verification
 
 from fedoperator.api.site import KeyProposal
 from fedoperator.cli import main
+from fedoperator.cli.commands.site.invite.reasons import list_changes
 from fedoperator.client import apply, invited_sites, manifest
 from fedoperator.common.errors import UsageError
 from fedoperator.protocol import keys
@@ -98,6 +100,64 @@ def test_a_new_budget_gives_a_language_model_the_same_settings_as_init(tmp_path)
     spec = manifest.load_valid(str(file)).training["spec"]
     assert spec["adapters"] == {"aggregation": "FrozenA", "rank": 32}
     assert spec["strategy"] == {"name": "FedAdam", "learningRate": 0.004}
+
+
+def invite_with_budget(folder, sites=SITES, **written):
+    """The spec of a manifest that the user has written, after `invite --epsilon`."""
+    recipe = {"name": "SFT", "data": {"files": ["*.jsonl"], "holdOut": 0.1}}
+    spec = {
+        "rounds": 10,
+        "model": {"base": {"hub": "org/llm"}},
+        "participants": [{"name": "north", "data": {"claimName": "north"}}],
+    }
+    spec |= written | {"recipe": recipe | written.get("recipe", {})}
+    head = {"apiVersion": "fedtrain.dev/v1alpha1", "kind": "FederatedTraining"}
+    file = a_manifest(folder, yaml.safe_dump(head | {"metadata": {"name": "notes"}, "spec": spec}))
+    invite(file, *sites, URL, "--epsilon=3", "--person=mrn")
+    return manifest.load_valid(str(file)).training["spec"]
+
+
+@pytest.mark.parametrize(
+    "written",
+    [
+        {"rounds": 200, "evaluation": {"every": 20}},
+        {"rounds": 0},
+        {"adapters": {"rank": 16, "aggregation": "Factors"}},
+        {"adapters": {"rank": 16}, "recipe": {"loraLayers": 32, "maxTestRecords": 2000}},
+        {"evaluation": {"baselines": ["Alone"]}, "recipe": {"steps": 7, "batchSize": 4}},
+        {"adapters": {"rank": 4}, "recipe": {"name": "TextClassification", "labels": ["a", "b"]}},
+        {"recipe": {"name": "TextClassification", "labels": ["a", "b"], "freezeBase": False}},
+    ],
+    ids=str,
+)
+def test_a_budget_keeps_what_the_user_wrote(tmp_path, written):
+    spec = invite_with_budget(tmp_path, **written)
+    assert [change for change in list_changes(written, spec) if change[1] is not None] == []
+
+
+def test_shared_noise_changes_what_it_needs_and_adds_nothing_for_a_laptop(tmp_path):
+    spec = invite_with_budget(
+        tmp_path, adapters={"aggregation": "Product"}, recipe={"batchSize": 4}
+    )
+    assert (spec["rounds"], spec["adapters"]) == (60, {"aggregation": "FrozenA"})
+    assert sorted(spec["recipe"]) == ["data", "maxLength", "name"]
+
+
+def test_a_budget_keeps_what_the_user_has_changed_in_a_project(tmp_path):
+    with manifest.edit(file := a_project(tmp_path, None, "SFT")) as found:
+        found.training["spec"]["adapters"]["rank"] = 16
+        found.training["spec"]["recipe"] |= {"batchSize": 32, "maxTestRecords": 2000}
+    invite(file, *SITES, URL, "--epsilon=3", "--person=mrn")
+    spec = manifest.load_valid(str(file)).training["spec"]
+    assert spec["adapters"]["rank"] == 16
+    assert (spec["recipe"]["batchSize"], spec["recipe"]["maxTestRecords"]) == (32, 2000)
+
+
+def test_a_site_that_only_evaluates_an_adapter_sends_no_updates(tmp_path, capsys):
+    with manifest.edit(file := a_project(tmp_path, None, "SFT")) as found:
+        found.training["spec"] |= {"rounds": 0, "evaluation": {}}
+    assert main.main(["site", "invite", "east", URL, "--from=tickets", f"--to={file}"]) == 0
+    assert "updates" not in capsys.readouterr().out
 
 
 def test_a_running_study_with_shared_noise_does_not_fall_back_to_local_noise(tmp_path, capsys):

@@ -9,7 +9,6 @@ from typing import Any
 
 from fedoperator.api.base import count_up
 from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS
-from fedoperator.rounds.model.continuation import SHAPING_SETTINGS
 from fedtrain.contract import DEFAULT_RANK
 
 Spec = dict[str, Any]
@@ -47,23 +46,12 @@ def is_continued(spec: Spec) -> bool:
     return bool((spec.get("model") or {}).get("from"))
 
 
-def keep_tensors(tuning: Spec, spec: Spec) -> Spec:
-    """`tuning`, which suits a new model, with the adapters and trained layers of `spec`."""
-    kept = {key: value for key, value in tuning.items() if key != "adapters"}
-    recipe = tuning.get("recipe", {})
-    kept["recipe"] = {key: value for key, value in recipe.items() if key not in SHAPING_SETTINGS}
-    kept["strategy"] = {"name": tuning["strategy"]["name"]}  # Its rate suits only its own adapters.
-    return kept | ({"adapters": spec["adapters"]} if "adapters" in spec else {})
-
-
-def leave_product(spec: Spec) -> bool:
-    """Change the adapter aggregation Product to Factors, which trains the same weights, and return
-    whether it was Product."""
+def leave_product(spec: Spec) -> None:
+    """Change the adapter aggregation Product to Factors, which trains the same weights."""
     adapters = spec.get("adapters") or {}
     if adapters.get("aggregation") != "Product":
-        return False
+        return
     adapters["aggregation"] = "Factors"
     if is_continued(spec) and spec.get("recipe"):
         # The earlier model's B includes α/r, so any other α would scale it a second time.
         spec["recipe"]["loraAlpha"] = adapters.get("rank") or DEFAULT_RANK
-    return True

@@ -6,6 +6,9 @@ without, so images or a participant's local layers, for example, remain an error
 
 from typing import Any
 
+from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS
+from fedoperator.cli.commands.site.invite.budget_edits import ONE_STEP
+from fedoperator.cli.commands.site.invite.reasons import Reasons
 from fedoperator.client import cluster_fields, manifest
 
 _NO_SCORES = "sites keep their scores under a budget"
@@ -23,21 +26,21 @@ _DISPENSABLE = {
     "spec.weight.by": "sites report no tokens under a budget",
     "spec.strategy.normBound": "it would scale the shared noise down",
     "spec.optimizerState": "only the aggregator takes steps with shared noise",
+    **{f"spec.recipe.{name}": ONE_STEP for name in LOCAL_SETTINGS},
 }
 """The fields that may be removed, each with the reason that the user reads."""
 
 
-def remove_forbidden(training: dict[str, Any]) -> list[str]:
-    """Remove each dispensable field that breaks a rule. Returns a remark about each."""
+def remove_forbidden(training: dict[str, Any], reasons: Reasons) -> None:
+    """Remove each dispensable field that breaks a rule."""
     problems = manifest.find_problems(cluster_fields.fill_in(training))
     forbidden = {problem.field for problem in problems}
     if _has_no_scores(training["spec"]):
         forbidden.add("spec.keep.metric")  # It is valid, but would be reported as missing.
-    remarks = []
     for field, reason in _DISPENSABLE.items():
-        if field in forbidden and _remove_field(training, field):
-            remarks.append(f"removed {field}, because {reason}")
-    return remarks
+        if field in forbidden:
+            with reasons.because(reason):
+                _remove_field(training, field)
 
 
 def _has_no_scores(spec: dict[str, Any]) -> bool:
@@ -46,9 +49,8 @@ def _has_no_scores(spec: dict[str, Any]) -> bool:
     return budget is not None and evaluator is None
 
 
-def _remove_field(document: dict[str, Any], field: str) -> bool:
-    """Returns whether the field was set."""
+def _remove_field(document: dict[str, Any], field: str) -> None:
     *parents, name = field.split(".")
     for parent in parents:
         document = document.get(parent) or {}
-    return document.pop(name, None) is not None
+    document.pop(name, None)

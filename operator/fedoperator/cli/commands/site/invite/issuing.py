@@ -27,8 +27,11 @@ _CURED_FIELDS = (
     "spec.recipe.data",
     "spec.strategy.name",
     "spec.compression.codec",
+    "spec.adapters",
+    "spec.recipe.freezeBase",
 )
-"""The fields whose rules ask for scratch volumes, which sites don't need, or for --person."""
+"""The fields whose rules ask for scratch volumes, which sites don't need, or for --person or
+--from."""
 _IMAGE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:/@-]{0,399}")
 
 
@@ -55,7 +58,7 @@ def _issue(edited: Manifest, options: argparse.Namespace, now: datetime) -> summ
     end = (now + options.expires).replace(microsecond=0)
     tokens = _add_invitations(edited, [*options.names, *options.replace], now, end)
     _revoke_sites(edited, options.remove, now)
-    remarks = training_edits.edit(edited, options)
+    reasons = training_edits.edit(edited, options)
     edited.check(f"{options.to} would be invalid")
     if options.earlier:
         earlier_run.check(run_settings.parse_spec(edited.training))
@@ -77,7 +80,8 @@ def _issue(edited: Manifest, options: argparse.Namespace, now: datetime) -> summ
         invitations=invitations,
         expires_at=end,
         with_old_ca=others if has_new_ca else [],
-        remarks=[*remarks, *roster_lines],
+        reasons=reasons,
+        remarks=roster_lines,
     )
 
 

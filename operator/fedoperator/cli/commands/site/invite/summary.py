@@ -2,7 +2,7 @@
 
 import argparse
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -10,7 +10,7 @@ from typing import Any
 
 from fedoperator.api.initial_model import split_round
 from fedoperator.api.secagg_rules import MIN_QUORUM
-from fedoperator.cli.commands.site.invite import certificates
+from fedoperator.cli.commands.site.invite import certificates, reasons
 from fedoperator.client import changes, invited_sites, training_reader
 from fedoperator.client.manifest import Manifest
 from fedoperator.common import container_command, escape
@@ -22,6 +22,9 @@ from fedoperator.sites.gateway_url import parse_address
 _UNLISTED = ("metadata.annotations", "spec.purpose", "spec.contact")
 """fedtrain's own notes, and the texts that the user has just typed."""
 
+type Change = tuple[str, Any, Any]
+"""A field's path below its section, and its old and new value."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Issued:
@@ -30,7 +33,8 @@ class Issued:
     Attributes:
         before: the training's document before the edits.
         with_old_ca: the other sites, if the gateway's CA is no longer the one that they trust.
-        remarks: what there is to say about the edits and the roster.
+        reasons: why each field has changed, by its path.
+        remarks: what there is to say about the roster.
     """
 
     before: dict[str, Any]
@@ -38,6 +42,7 @@ class Issued:
     invitations: Sequence[Invitation]
     expires_at: datetime
     with_old_ca: Sequence[str]
+    reasons: Mapping[str, str]
     remarks: Sequence[str]
 
     @property
@@ -46,20 +51,20 @@ class Issued:
 
 
 def describe_edits(issued: Issued, file: Path) -> str:
-    """A line for each section of the training that has changed."""
+    """A line for each section of the training that has changed, and each reason for that."""
+    groups: dict[tuple[str, str], list[Change]] = {}
+    for path, old, new in reasons.list_changes(issued.before, issued.edited.training):
+        section = ".".join(path.split(".")[:2])
+        if section not in _UNLISTED and new != invited_sites.PENDING:
+            field = path.removeprefix(section).removeprefix(".")
+            groups.setdefault((section, issued.reasons.get(path, "")), []).append((field, old, new))
     lines = [f"updated {file}"]
-    for part in ("metadata", "spec"):
-        before, after = issued.before[part], issued.edited.training[part]
-        for key in before | after:
-            section, old, new = f"{part}.{key}", before.get(key), after.get(key)
-            if old == new or section in _UNLISTED:
-                continue
-            if section == "spec.participants":
-                lines.append(f"{section}: now {_describe_participants(new)}")
-            elif not isinstance(new, dict):
-                lines += [changes.format_change(*one) for one in changes.diff(old, new, section)]
-            elif text := _describe_section(old or {}, new):
-                lines.append(escape.line(f"{section}: {text}"))
+    for (section, reason), group in groups.items():
+        if section == "spec.participants":
+            lines.append(f"{section}: now {_describe_participants(group[0][2])}")
+        else:
+            why = f", because {reason}" if reason else ""
+            lines.append(escape.line(f"{section}: {_describe_changes(group)}{why}"))
     return "\n  ".join(lines)
 
 
@@ -68,17 +73,17 @@ def _describe_participants(participants: Sequence[dict[str, Any]]) -> str:
     return join_first(names, 10)
 
 
-def _describe_section(before: dict[str, Any], after: dict[str, Any]) -> str:
-    """Such as `name FedProx → FedAdam; removed mu`, without the roster's placeholder."""
+def _describe_changes(group: Sequence[Change]) -> str:
+    """Such as `name FedProx → FedAdam; removed mu`."""
     parts, removed = [], []
-    for path, old, new in changes.diff(before, after, ""):
-        field = path.removeprefix(".")
-        if not new:
+    for field, old, new in group:
+        if new is None:
             removed.append(field)
-        elif new != invited_sites.PENDING:
-            parts.append(f"{field} {old} → {new}" if old else f"{field} {new}")
+        else:
+            values = [changes.format_value(one) for one in (old, new) if one is not None]
+            parts.append(f"{field} {' → '.join(values)}".lstrip())
     if removed:
-        parts.append(f"removed {', '.join(removed)}")
+        parts.append(f"removed {', '.join(removed)}".rstrip())
     return "; ".join(parts)
 
 
@@ -116,7 +121,7 @@ def _list_reminders(spec: dict[str, Any], options: argparse.Namespace) -> Iterat
     if missing:
         command = f"fedtrain site invite --to {shlex.quote(str(options.to))} {' '.join(missing)}"
         yield f"warning: owners want to know who asks and why; tell them with `{command}`"
-    if not spec.get("privacy"):
+    if not spec.get("privacy") and spec.get("rounds") != 0:
         yield "warning: you will see each site's updates, which can reveal its data; see --epsilon"
     if options.replace or options.remove:
         yield "on a cluster, the old keys work until you run `fedtrain apply`"
