@@ -132,7 +132,7 @@ torch.distributed.init_process_group("gloo")
 if "fsdp" in sys.argv:
     fully_shard(model)
 else:
-    model = nn.parallel.DistributedDataParallel(model, broadcast_buffers=False)
+    model = nn.parallel.DistributedDataParallel(model, forward_sync_buffers=False)
 optimizer = torch.optim.AdamW(model.parameters(), lr=0.1)
 scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)
 
