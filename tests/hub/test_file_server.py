@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import shutil
 import signal
 import socket
 import ssl
@@ -15,6 +16,7 @@ from benchmarks.harness.certificates import a_certificate
 from fedtrain import contract
 from fedtrain.contract import Exit, Message, Receipt, Role
 from fedtrain.errors import DataError, TryAgain
+from fedtrain.hub import spare_file
 from fedtrain.hub.file_client import FileClient
 from tests.support.served import UID, ServingHub, a_task, wait_until
 
@@ -248,3 +250,25 @@ def test_a_broken_download_continues_where_it_stopped(hub, tmp_path, monkeypatch
     (tmp_path / f"{contract.TEMPORARY_PREFIX}model.safetensors").write_bytes(left)
     connect(hub, monkeypatch).download("global/0/1", tmp_path)
     assert (tmp_path / "model.safetensors").read_bytes() == copied
+
+
+def test_a_download_into_the_spare_keeps_none_of_its_bytes(hub, tmp_path, monkeypatch):
+    """The first try breaks off, so the second must not take the spare's rest for the model's."""
+    hub.put("global/1/1/model.safetensors", model := os.urandom(3 * 2**20))
+    monkeypatch.setenv(contract.COPIES_ENV, str(tmp_path))
+    monkeypatch.setenv(contract.ROOT_ENV, str(root := tmp_path / "copy"))
+    (root / "global").mkdir(parents=True)
+    (sent := root / "sent").write_bytes(bytes(2 * 2**20))
+    inode = sent.stat().st_ino
+    spare_file.keep(sent)
+
+    def break_off(source, target, length):
+        monkeypatch.setattr(shutil, "copyfileobj", copy)
+        target.write(source.read(length))
+        raise ConnectionResetError
+
+    copy = shutil.copyfileobj
+    monkeypatch.setattr(shutil, "copyfileobj", break_off)
+    connect(hub, monkeypatch).download("global/1/1", root / "global/1/1")
+    file = root / "global/1/1/model.safetensors"
+    assert (file.read_bytes(), file.stat().st_ino) == (model, inode)

@@ -58,8 +58,8 @@ class SharedWriter:
 
     The constructor and `digest` are collective. algorithm: algorithm of the file's digest, or None
     for a file that needs no digest. lasting: whether the file must survive a power failure.
-    overwrite: whether `path` may exist; a file with the same layout then keeps its blocks, and its
-    old values until they are written. Raises OSError (ENOSPC) if there is not enough space, and
+    overwrite: whether `path` may exist; such a file keeps its blocks, and its old bytes until
+    they are written. Raises OSError (ENOSPC) if there is not enough space, and
     ContractError if the ranks' models have different tensors.
     """
 
@@ -86,10 +86,11 @@ class SharedWriter:
         self._unflushed = 0
         self.size = self._data_begin + max((info.end for info in tensors), default=0)
         _check_same_headers(ranks.gather(hashlib.sha256(header).digest()))
-        if ranks.rank == 0 and not (overwrite and _is_reusable(path, header, self.size)):
-            if overwrite:
+        if ranks.rank == 0:
+            if overwrite and not _is_reusable(path):
                 path.unlink(missing_ok=True)
-            TensorWriter(path, tensors, metadata, algorithm=None).close()
+            empty = TensorWriter(path, tensors, metadata, algorithm=None, overwrite=overwrite)
+            empty.close(flush=self._flushes)
         ranks.gather(None)
         # Open the file only for writing. An NFS client that may also read would load the page
         # around a small write, and write the whole page back over newer data of other nodes.
@@ -153,17 +154,13 @@ class SharedWriter:
         self.close(flush=kind is None)
 
 
-def _is_reusable(path: Path, header: bytes, size: int) -> bool:
-    """Whether `path` is a writable file of this layout, with no other name, such as a backup's."""
+def _is_reusable(path: Path) -> bool:
+    """Whether `path` is a writable file with no other name, such as a backup's."""
     try:
-        fd = tensorfile.open_regular(path)
+        os.close(tensorfile.open_regular(path))
     except TensorFileError:
         return False
-    try:
-        fits = os.fstat(fd).st_size == size and os.pread(fd, len(header), 0) == header
-        return fits and os.access(path, os.W_OK)
-    finally:
-        os.close(fd)
+    return os.access(path, os.W_OK)
 
 
 def _check_same_headers(headers: list[bytes]) -> None:

@@ -219,8 +219,8 @@ class TensorWriter:
 
     Tiles that are written from start to end are hashed on the way; `digest` reads the others back.
     As a context manager, it flushes and closes the file, or removes it after an exception. The
-    default `mode` suits the exchange volume, and `algorithm=None` skips hashing. Raises OSError
-    (ENOSPC) if there is not enough space.
+    default `mode` suits the exchange volume, `algorithm=None` skips hashing, and `overwrite` reuses
+    an existing file's blocks. Raises OSError (ENOSPC) if there is not enough space.
     """
 
     def __init__(
@@ -230,6 +230,8 @@ class TensorWriter:
         metadata: Mapping[str, str] | None = None,
         mode: int = 0o660,
         algorithm: str | None = "sha256",
+        *,
+        overwrite: bool = False,
     ) -> None:
         self._path = Path(path)
         self._algorithm = algorithm
@@ -240,8 +242,11 @@ class TensorWriter:
         header = encode_header(tensors, metadata)
         self._data_begin = len(header)
         self.size = len(header) + max((info.end for info in tensors), default=0)
-        self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
+        flags = os.O_NOFOLLOW if overwrite else os.O_EXCL
+        self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | flags, mode)
         try:
+            if os.fstat(self._fd).st_size > self.size:
+                os.ftruncate(self._fd, self.size)
             _preallocate(self._fd, self.size)
             write_fully(self._fd, 0, memoryview(header))
         except BaseException:

@@ -19,6 +19,7 @@ from fedtrain import contract
 from fedtrain.common import backoff, file_status
 from fedtrain.errors import DataError
 from fedtrain.files import publication
+from fedtrain.hub import spare_file
 from fedtrain.hub.resident_client import explain_no_contact
 from fedtrain.log import log
 
@@ -109,11 +110,19 @@ class FileClient:
         """Continue whatever an earlier try has left. A digest covers each large file."""
         publication.make_folder(target.parent)
         partial = target.with_name(f"{contract.TEMPORARY_PREFIX}{target.name}")
-        with partial.open("ab") as file:
-            response = self._request("GET", path, headers={"Range": f"bytes={file.tell()}-"})
-            if response.status != HTTPStatus.PARTIAL_CONTENT:
-                file.truncate(0)
-            shutil.copyfileobj(response, file, _BLOCK)
+        start = partial.stat().st_size if file_status.exists(partial) else 0
+        response = self._request("GET", path, headers={"Range": f"bytes={start}-"})
+        if response.status != HTTPStatus.PARTIAL_CONTENT:
+            start = 0
+            if path.startswith(contract.GLOBAL_FOLDER) and target.name == contract.MODEL_FILE:
+                spare_file.move_to(partial)
+        partial.touch()
+        with partial.open("r+b") as file:
+            file.seek(start)
+            try:
+                shutil.copyfileobj(response, file, _BLOCK)
+            finally:
+                file.truncate()  # The next try continues at the file's end.
             if response.status == HTTPStatus.NOT_FOUND or response.length:
                 raise HTTPException(f"the download of {path} broke off")
             if sync:

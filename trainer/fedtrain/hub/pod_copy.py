@@ -21,7 +21,7 @@ from fedtrain.common import file_status, locks
 from fedtrain.contract import COPIES_ENV, ROOT_ENV, ParticipantTask, Receipt, Role
 from fedtrain.errors import DataError, ExchangeError, raise_terminated
 from fedtrain.files import base_model, publication
-from fedtrain.hub import finished_update
+from fedtrain.hub import finished_update, spare_file
 from fedtrain.log import log
 lazy from fedtrain.hub.file_client import FileClient
 
@@ -76,7 +76,7 @@ def push(task: ParticipantTask) -> None:
             publication.remove(receipt.parent)  # or the next pod would send it again
             raise
         receipt.replace(sent)
-        receipt.with_name(contract.UPDATE_FILE).unlink(missing_ok=True)
+        spare_file.keep(receipt.with_name(contract.UPDATE_FILE))
 
 
 def discard_earlier(task: ParticipantTask) -> None:
@@ -86,6 +86,7 @@ def discard_earlier(task: ParticipantTask) -> None:
     with _lock(os.environ[ROOT_ENV]) as root:
         for folder in (*root.glob("global/*/*/"), *root.glob("updates/*/*/*/")):
             if folder.relative_to(root).as_posix() not in (task.input, task.output):
+                spare_file.keep(folder / contract.MODEL_FILE)
                 publication.remove(folder)
 
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from fedtrain import contract
 from fedtrain.common import file_status
 from fedtrain.contract import ParticipantTask, Role, UploadRefused
-from fedtrain.files import base_model, publication
+from fedtrain.files import base_model, page_cache, publication
 
 _PATH = re.compile(r"(base|global/\d+/[-\w]+|updates/[-\w]+(?:/\d+/[-\w]+)?)/(.*)", re.ASCII)
 _SYNC_BYTES = 64 * 2**20
@@ -167,5 +167,7 @@ def _write(path: Path, blocks: Iterable[bytes]) -> None:
             file.write(block)
             if file.tell() % _SYNC_BYTES < len(block):
                 publication.sync(file)
+            elif file.tell() % contract.TILE_BYTES < len(block):
+                page_cache.start_writeback(file.fileno(), 0, 0)
         file.flush()
         publication.sync(file)

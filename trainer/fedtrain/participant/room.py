@@ -8,6 +8,7 @@ from pathlib import Path
 from fedtrain.checkpoint.round_state import RoundState, plan_residual, scratch_errors
 from fedtrain.files import publication
 from fedtrain.files.schema import Schema
+from fedtrain.hub import spare_file
 from fedtrain.participant.publishing.errors import exchange_errors
 
 
@@ -20,6 +21,7 @@ def check_room(output: Path, update: Schema, state: RoundState | None, model: Sc
     """
     needed = sum(tensor.nbytes for tensor in update.layout())
     with exchange_errors():
+        needed -= spare_file.measure()
         publication.make_folder(output.parent)
     if state is not None:
         with scratch_errors("StateNotSaved"):
