@@ -9,7 +9,7 @@ spec:
   participants: [{name: north}, {name: south}, {name: west}]
   quorum: {deadline: 10m}
   evaluation: {by: north}
-  exchange: {size: 1Gi, accessModes: [ReadWriteOnce]}
+  exchange: {size: 1Gi}
   trainer:
     image: fedtrain/controller:0.13.0  # has NumPy and the SDK
     command:

@@ -18,4 +18,4 @@ spec:
   quorum: {minimum: 2, deadline: 10m}  # a round needs two updates, and waits this long for the third
   evaluation: {by: north}
   parameters: {steps: 40}
-  exchange: {size: 1Gi, accessModes: [ReadWriteOnce]}
+  exchange: {size: 1Gi}

@@ -29,4 +29,4 @@ spec:
   - {name: west, data: {claimName: west}}
   # Only a cluster needs the rest.
   trainer: {image: registry.example.com/fedtrain/recipes:0.13.0}
-  exchange: {size: 2Gi, accessModes: [ReadWriteOnce]}  # the volume for models and updates
+  exchange: {size: 2Gi, access: Served}  # the volume for models and updates

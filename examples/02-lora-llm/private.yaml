@@ -30,4 +30,4 @@ spec:
   - {name: west, data: {claimName: west}, scratch: {claimName: west-scratch}}
   # Only a cluster needs the rest.
   trainer: {image: registry.example.com/fedtrain/recipes:0.13.0}
-  exchange: {size: 2Gi, accessModes: [ReadWriteOnce]}
+  exchange: {size: 2Gi}

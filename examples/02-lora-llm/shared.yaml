@@ -43,4 +43,4 @@ spec:
     identity: {secretName: west}
   # Only a cluster needs the rest.
   trainer: {image: registry.example.com/fedtrain/recipes:0.13.0}
-  exchange: {size: 2Gi, accessModes: [ReadWriteOnce]}
+  exchange: {size: 2Gi}

@@ -32,4 +32,4 @@ spec:
     trainer: {args: [--part, "2", --parts, "4"]}
   - name: worker-3
     trainer: {args: [--part, "3", --parts, "4"]}
-  exchange: {size: 1Gi, accessModes: [ReadWriteOnce]}
+  exchange: {size: 1Gi}

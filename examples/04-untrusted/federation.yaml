@@ -31,4 +31,4 @@ spec:
   - {name: emil, trainer: {env: [{name: PART, value: "4"}]}}
   - {name: mallory, trainer: {command: [python, forge.py]}}
   - {name: trudy, trainer: {env: [{name: PART, value: "5"}, {name: POISON, value: "20"}]}}
-  exchange: {size: 1Gi, accessModes: [ReadWriteOnce]}
+  exchange: {size: 1Gi}

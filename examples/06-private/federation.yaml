@@ -27,4 +27,4 @@ spec:
   - {name: hospital-c, scratch: {claimName: hospital-c}, trainer: {env: [{name: PART, value: "2"}]}}
   - {name: hospital-d, scratch: {claimName: hospital-d}, trainer: {env: [{name: PART, value: "3"}]}}
   - {name: hospital-e, scratch: {claimName: hospital-e}, trainer: {env: [{name: PART, value: "4"}]}}
-  exchange: {size: 1Gi, accessModes: [ReadWriteOnce]}
+  exchange: {size: 1Gi}

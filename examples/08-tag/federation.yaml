@@ -19,4 +19,4 @@ spec:
   - {name: south, data: {claimName: south}}
   - {name: west, data: {claimName: west}}
   # Only a cluster needs this. It takes the image from the chart's trainingPods.recipesImage.
-  exchange: {size: 2Gi, accessModes: [ReadWriteOnce]}  # the volume for models and updates
+  exchange: {size: 2Gi, access: Served}  # the volume for models and updates

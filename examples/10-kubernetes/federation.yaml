@@ -20,11 +20,11 @@ spec:
     maxNewTokens: 12                        # let the evaluation write answers
   adapters: {aggregation: Product, rank: 8} # LoRA
   participants:
-  - {name: north, data: {claimName: north}}
-  - {name: south, data: {claimName: south}}
-  - {name: west, data: {claimName: west}}
+  - {name: north, data: {claimName: north}, scratch: {claimName: north-scratch}}
+  - {name: south, data: {claimName: south}, scratch: {claimName: south-scratch}}
+  - {name: west, data: {claimName: west}, scratch: {claimName: west-scratch}}
   quorum: {deadline: 1h}
   evaluation: {every: 8}
   keep: {metric: accuracy}
-  exchange: {size: 2Gi, accessModes: [ReadWriteOnce]}
+  exchange: {size: 2Gi}
   output: {claimName: models, merge: true}  # a whole model, in the folder `specialties`
