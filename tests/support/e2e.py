@@ -4,6 +4,7 @@ limit.
 
 import contextlib
 import dataclasses
+import json
 import os
 import pathlib
 import sys
@@ -288,6 +289,13 @@ def running_pod(name: str, *labels: str, seconds: float = 120) -> str:
 def kill(pod: str) -> None:
     """Delete a pod without a grace period, like a crash."""
     stack.kubectl("delete", "pod", pod, "-n", NAMESPACE, "--grace-period=0", "--force")
+
+
+def evict(pod: str) -> None:
+    """Evict a pod, as a drain or an autoscaler does."""
+    eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+    path = f"/api/v1/namespaces/{NAMESPACE}/pods/{pod}/eviction"
+    stack.kubectl("create", "--raw", path, "-f", "-", stdin=json.dumps(eviction))
 
 
 def helm(verb: str, *words: str) -> str:
