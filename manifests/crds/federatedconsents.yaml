@@ -950,6 +950,47 @@ spec:
                 required:
                 - training
                 type: object
+              author:
+                description: Who has given the answer, which `fedtrain consent`, the web page and
+                  the agent write for the audit log. It stays at the site.
+                properties:
+                  via:
+                    description: 'Command: in a terminal. Page: on the web page. Yes: an agent with
+                      --yes has answered.'
+                    enum:
+                    - Command
+                    - Page
+                    - 'Yes'
+                    type: string
+                  account:
+                    maxLength: 2048
+                    title: text
+                    type: string
+                    description: The login or Kubernetes user that has run the command, the page's
+                      server or the agent.
+                  typedName:
+                    maxLength: 253
+                    title: text
+                    type: string
+                    description: The name that was typed into the page, which nothing has checked.
+                  digest:
+                    description: Digest of the answer. After any other edit, the log says that the
+                      author is unknown.
+                    maxLength: 253
+                    title: text
+                    type: string
+                  time:
+                    description: When the answer was given.
+                    example: '2027-06-30T00:00:00Z'
+                    format: date-time
+                    maxLength: 35
+                    title: time
+                    type: string
+                required:
+                - via
+                - digest
+                - time
+                type: object
               acceptedRoster:
                 example: 9f2c71d044abe1807b35c6aa10e2d94f
                 maxLength: 64
@@ -2177,6 +2218,9 @@ spec:
                   canKeepRequest:
                     type: boolean
                     description: Whether the agent follows spec.shown and spec.acceptedRoster.
+                  canNameAuthor:
+                    type: boolean
+                    description: Whether the agent follows spec.author.
                   restore:
                     maxLength: 253
                     title: text

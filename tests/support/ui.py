@@ -14,12 +14,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlencode, urlsplit
 
-from playwright.sync_api import Locator, Page, expect
+from playwright.sync_api import Dialog, Locator, Page, expect
 
 from benchmarks.harness.coordinator import PATHS, until
 from tests.support.browser import SECONDS
 
 expect.set_options(timeout=SECONDS * 1000)
+
+TYPED_NAME = "Head of research"
 
 
 @dataclass(frozen=True)
@@ -122,12 +124,16 @@ def type_into(field: Locator, text: str) -> None:
 
 
 def press(area: Locator | Page, title: str) -> None:
-    """Press the button `title`, and say yes if the page asks for confirmation."""
+    """Press the button `title`, and give `TYPED_NAME` or a yes if the page asks for either."""
+
+    def answer(dialog: Dialog) -> None:
+        dialog.accept(TYPED_NAME)
+
     button = area.get_by_role("button", name=title, exact=True)
     tab_to(button)
-    if button.get_attribute("data-confirm"):
-        button.page.once("dialog", lambda dialog: dialog.accept())
-    button.page.keyboard.press("Enter")
+    button.page.on("dialog", answer)
+    button.page.keyboard.press("Enter")  # it returns once the dialogs are closed
+    button.page.remove_listener("dialog", answer)
 
 
 def by_id(page: Page, key: str) -> Locator:

@@ -128,6 +128,9 @@ class RequestContext(StatusModel):
     can_keep_request: bool | None = None
     """Whether the agent follows spec.shown and spec.acceptedRoster."""
 
+    can_name_author: bool | None = None
+    """Whether the agent follows spec.author."""
+
     restore: ShortText | None = None
     """Identifies the last restore from a backup that the agent has noticed. A consent then covers
     nothing unless it has the same value in spec.shown.restore."""

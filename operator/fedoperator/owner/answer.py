@@ -1,14 +1,15 @@
 """Saves an owner's answer to a request, from a terminal or from the web page."""
 
-from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent import Author, ConsentSpec
 from fedoperator.common.errors import UsageError
 from fedoperator.owner.site import Site
 from fedoperator.sites.records import consequences
+from fedoperator.sites.records.audit import authors
 from fedoperator.sites.records.consent import specs
 from fedoperator.sites.records.consent.coverage import Consent
 
 
-def save(site: Site, asked: Consent, spec: ConsentSpec, *, is_refusal: bool) -> str:
+def save(site: Site, asked: Consent, spec: ConsentSpec, author: Author, *, is_refusal: bool) -> str:
     """Save the answer to the question about `asked`, and return a sentence that confirms it.
 
     While the question was open, the agent may have written the status, and a check may have begun
@@ -30,7 +31,7 @@ def save(site: Site, asked: Consent, spec: ConsentSpec, *, is_refusal: bool) -> 
     # This comes first, because the agent may start a task as soon as the answer is saved.
     said = add_consequences(site, f"{asked.name} {outcome}", asked, spec)
     try:
-        site.update(asked.name, answer)
+        site.update(asked.name, lambda latest: authors.sign(latest, answer(latest), author))
     except OSError as error:
         raise UsageError(_explain_failure(site, asked, error)) from error
     return said

@@ -2,11 +2,11 @@
 
 import base64
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from http import HTTPStatus
 from pathlib import Path
 
-from fedoperator.api.consent import PLURAL, ConsentSpec
+from fedoperator.api.consent import PLURAL, Author, ConsentSpec
 from fedoperator.api.secagg_rules import PartyIdentity
 from fedoperator.client.kube import ApiError, Document, ForbiddenError, KubeClient
 from fedoperator.client.volumes import pod_exec
@@ -17,6 +17,7 @@ from fedoperator.owner.site import KEY_FILE, Site, Snapshot
 from fedoperator.runtime import roster_terms
 from fedoperator.runtime.data_check import Reader
 from fedoperator.sites.records import new_data
+from fedoperator.sites.records.audit import authors
 from fedoperator.sites.records.consent import blockers, coverage, revisions, roster_check
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.storage import CLAIM
@@ -29,6 +30,7 @@ invitation asked for none."""
 
 _TRIES = 10
 _ROOT_IN_POD = Path("/site")
+_AUTHENTICATION = "authentication.k8s.io/v1"
 
 
 class ClusterSite(Site):
@@ -100,15 +102,26 @@ class ClusterSite(Site):
             accepted = roster_terms.read_fingerprint(text.encode())
             self.update(consent.name, lambda latest: latest.spec.replace(accepted_roster=accepted))
 
-    def change_ledger(self, name: str, *words: str) -> None:
-        command = ["python", *build_arguments(_ROOT_IN_POD, name, words)]
+    def find_account(self) -> str | None:
+        review = {"apiVersion": _AUTHENTICATION, "kind": "SelfSubjectReview"}
+        try:
+            answer = self.server.post(f"/apis/{_AUTHENTICATION}/selfsubjectreviews", review)
+        except ApiError as error:
+            if error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
+                raise
+            return None  # an owner must be able to withdraw even on a cluster that does not tell
+        return str(answer["status"]["userInfo"]["username"])
+
+    def run_privacy(self, name: str, words: Sequence[str], author: Author) -> str:
+        arguments = build_arguments(_ROOT_IN_POD, name, words)
+        command = ["env", f"{authors.ENV}={author.model_dump_json()}", "python", *arguments]
         server = self.server.fork()
         if not (agents := claim_reader.list_agents(server)):
             raise UsageError(
                 f"the agent keeps the ledger; start it in namespace {server.namespace}"
             )
         with pod_exec.execute(server, agents[0]["metadata"]["name"], "agent", command) as stream:
-            stream.finish()
+            return stream.finish().decode(errors="replace")
 
     def check_data(self, consent: Consent, spec: ConsentSpec, reader: Reader) -> str:
         if spec.give.data is None:  # the data is in the training's image

@@ -1,15 +1,18 @@
 """A site without Kubernetes, whose owner reads and writes the agent's folder."""
 
+import os
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
-from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent import Author, ConsentSpec
 from fedoperator.common.errors import UsageError
 from fedoperator.owner.ledger.commands import build_arguments
 from fedoperator.owner.site import KEY_FILE, Site, Snapshot
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records import activity_file
+from fedoperator.sites.records.audit import authors
 from fedoperator.sites.records.consent import yaml_file
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.folder import ConsentFolder
@@ -65,11 +68,16 @@ class FolderSite(Site):
     def store_roster(self, consent: Consent, text: str) -> None:
         replace_file(_find_identity(consent) / ROSTER_FILE, text, durable=True, mode=0o600)
 
-    def change_ledger(self, name: str, *words: str) -> None:
+    def find_account(self) -> str | None:
+        return authors.find_login()
+
+    def run_privacy(self, name: str, words: Sequence[str], author: Author) -> str:
         command = [sys.executable, *build_arguments(self.folder.root, name, words)]
-        ran = subprocess.run(command, capture_output=True, text=True)
+        env = os.environ | {authors.ENV: author.model_dump_json()}
+        ran = subprocess.run(command, env=env, capture_output=True, text=True)
         if ran.returncode:
             raise UsageError(ran.stderr.strip().rpartition("\n")[2])
+        return ran.stdout
 
 
 def _find_identity(consent: Consent) -> Path:

@@ -1,14 +1,15 @@
 """A site as its owner reaches it: through the agent's folder, or through a namespace."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from fedoperator.api.consent import ConsentSpec
+from fedoperator.api.consent import Author, ConsentSpec
 from fedoperator.api.consent_status import SiteActivity
 from fedoperator.runtime.data_check import Reader
 from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.records import new_data, other_limits
+from fedoperator.sites.records.audit import authors
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.ledger import charged_data
 
@@ -80,8 +81,19 @@ class Site(ABC):
         """Put a roster beside the site's secret key."""
 
     @abstractmethod
-    def change_ledger(self, name: str, *words: str) -> None:
-        """Run `fedtrain privacy WORDS` where the ledger `name` is."""
+    def run_privacy(self, name: str, words: Sequence[str], author: Author) -> str:
+        """Run `fedtrain privacy WORDS` where the ledger `name` is, and return its output."""
+
+    @abstractmethod
+    def find_account(self) -> str | None:
+        """The login or Kubernetes user with whose rights this process acts, if it is known."""
+
+    def identify(self, form: Mapping[str, str] | None = None) -> Author:
+        """Who runs this command, or has sent this `form` from the web page."""
+        if form is None:
+            return Author(via="Command", account=self.find_account())
+        name = authors.clean_name(form.get("author", ""))
+        return Author(via="Page", account=self.find_account(), typed_name=name)
 
     def add_identity(self, spec: ConsentSpec) -> ConsentSpec:
         """`spec` with the site's identity, if a consent has to name that."""

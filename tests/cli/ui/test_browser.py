@@ -18,7 +18,7 @@ from fedoperator.sites.records.audit import formats, log
 from tests.support.browser import overflow
 from tests.support.sites.clinic import SCRIPT, Clinic
 from tests.support.sites.consent_answers import answers
-from tests.support.ui import by_id, press, serving, tab_to, type_into
+from tests.support.ui import TYPED_NAME, by_id, press, serving, tab_to, type_into
 
 pytestmark = pytest.mark.processes
 
@@ -82,6 +82,8 @@ def decide_on_the_page(clinic: Clinic, page: Page) -> str:
     press(by_id(page, "running-second.north"), "Withdraw")
     expect(page.locator("#running")).to_contain_text("No training is running")
     clinic.await_entry("second", "work discarded")
+    decided = [one for one in log.read_entries(clinic.out) if one["event"].startswith("consent")]
+    assert [one["author"]["typedName"] for one in decided] == [TYPED_NAME] * 3
 
     tab_to(page.get_by_role("link", name="CSV"))
     with page.expect_download() as download:
@@ -126,6 +128,7 @@ def mask(table: str) -> list[dict[str, str]]:
     rows = list(csv.DictReader(io.StringIO(table)))
     for row in rows:
         row["previous"] = ""
+        row["details"] = re.sub(r'"author": {[^}]*}', "", row["details"])
         row["details"] = re.sub(r'"receipt": "sha256:\w+"', "", row["details"])
         if row["event"] == "result":  # the receipt counts too, and has the task's duration
             row["summary"] = row["summary"].replace(f"({row['bytes']} B)", "")

@@ -167,7 +167,8 @@ def test_allowing_again_after_a_deletion_says_what_stays(tmp_path):
         site.consents.check(offer, NOW)
         asked = site.consents.read(NAME)
         spec = specs.allow_spec(asked, NOW.replace(year=2090))
-        said = answer.save(FolderSite(tmp_path), asked, spec, is_refusal=False)
+        owned = FolderSite(tmp_path)
+        said = answer.save(owned, asked, spec, owned.identify(), is_refusal=False)
         assert ("already sent stays" in said) == (offer is OFFER)
 
 

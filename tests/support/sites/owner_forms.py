@@ -28,7 +28,7 @@ class _Forms(HTMLParser):
         given = {name: value or "" for name, value in attrs}
         if tag == "form":
             self._values = {}
-        elif tag in ("input", "select", "textarea"):
+        elif tag in ("input", "select", "textarea") and "name" in given:
             self._open = given["name"]
             self._values[self._open] = "on" if "checked" in given else given.get("value", "")
         elif "selected" in given:
@@ -42,9 +42,10 @@ class _Forms(HTMLParser):
 
 
 class OwnerPage:
-    """A newly started server for the agent's folder `root`."""
+    """A newly started server for the agent's folder `root`, and a reader who has typed `author`."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, author: str = "") -> None:
+        self.author = author
         self.server = Actions(FolderSite(root), FolderReader(root))
 
     def render(self) -> str:
@@ -62,7 +63,7 @@ class OwnerPage:
         edits = {name.replace("_", "-"): str(value) for name, value in typed.items()}
         assert values, f"the page has no button for {action}"
         assert edits.keys() <= values.keys()
-        return ANSWERS[action](self.server, values | edits)
+        return ANSWERS[action](self.server, values | edits | {"author": self.author})
 
 
 def a_ticket_recipe(

@@ -1,4 +1,4 @@
-"""Changes a site's privacy ledger for the page, by running `fedtrain privacy` where it is."""
+"""Changes a site's privacy ledger from afar, by running `fedtrain privacy` where it is."""
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
@@ -27,7 +27,7 @@ def set_limit(site: Site, entries: Iterable[log.Entry], typed: Mapping[str, str]
     if (chosen := logged_spending.find_chosen_limit(entries, name)) is not None:
         # The owner does not type a delta here, and may have lowered it since the page was read.
         delta = min(delta, chosen.delta)
-    site.change_ledger(name, "limit", str(epsilon), f"--delta={delta}")
+    site.run_privacy(name, ["limit", str(epsilon), f"--delta={delta}"], site.identify(typed))
     return f"your privacy limit is epsilon {epsilon:.15g}"
 
 
@@ -45,7 +45,8 @@ def build_arguments(root: Path, name: str, words: Sequence[str]) -> list[str]:
     UsageError."""
     if check_name(name):
         raise UsageError(f"{name[:90]!r} is not the name of a ledger")
-    return [*_COMMAND, *words, f"--folder={Location(root, name).old_folder}"]
+    folder = str(Location(root, name).old_folder)
+    return [*_COMMAND, *words, folder if words[0] == "show" else f"--folder={folder}"]
 
 
 def _parse_number(text: str) -> float:

@@ -137,7 +137,7 @@ def _render_line(line: LogLine, live: Live | None) -> Raw:
     return element(
         "li",
         element("small", element("time", f"{line.time} UTC"), join(about, " · ")),
-        element("div", line.text, quotes),
+        element("div", line.text, markup.note(line.author), quotes),
         class_="bad" if line.is_warning else "info" if line.is_upload else None,
         id=f"entry-{line.number}",
     )

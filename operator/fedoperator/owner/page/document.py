@@ -46,6 +46,9 @@ def render(site: SitePage, live: Live | None = None) -> str:
         notices.insert(0, widgets.notice(_CUT_OFF, tone=tone))
     title = f"Your data at {site.name}"
     header = [widgets.heading(title, _LEDE), _render_tiles(site), element("div", *notices)]
+    if live:
+        name = element("input", type="text", id="author", autocomplete="off", data_keep=True)
+        header.insert(0, element("label", "Your name, for the log ", name, id="author-label"))
     copied = f"Its volume was read at {site.copied:%H:%M:%S} UTC." if site.copied else None
     sections = join(widgets.section(key, _TITLES[key], body) for key, body in bodies.items())
     page = shell.Page(
@@ -54,6 +57,7 @@ def render(site: SitePage, live: Live | None = None) -> str:
         body=roster.hide_claims(sections, site),
         footer=join([f"From {site.place}, {site.now:%Y-%m-%d %H:%M} UTC.", copied], " "),
         navigation=_TITLES,
+        scripts=["owner.js"] if live else [],
         styles=["owner.css"],
     )
     return shell.render(page, live)

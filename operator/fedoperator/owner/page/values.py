@@ -259,11 +259,14 @@ class Sent:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogLine:
+    """Only a live page has the `author`, because names stay at the site."""
+
     number: int
     time: str
     training: str
     round: int | None
     text: str
+    author: str = ""
     is_upload: bool = False
     is_warning: bool = False
     quotes: Sequence[str] = ()

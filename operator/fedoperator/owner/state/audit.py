@@ -103,6 +103,7 @@ def describe_line(entry: Entry, *, is_live: bool = False) -> LogLine:
         training=_shorten(entry.get("training", "")),
         round=uploads.read_count(entry, "round"),
         text=sentences.describe(entry),
+        author=sentences.describe_author(entry) if is_live else "",
         is_upload=entry["event"] == uploads.EVENT,
         is_warning=sentences.is_warning(entry),
         quotes=quotes if is_live else (),

@@ -20,7 +20,7 @@ from fedoperator.runtime.run_directory import RunDir
 from fedoperator.sites.agent.consent.base import ConsentStore
 from fedoperator.sites.agent.ledger import shared_updates
 from fedoperator.sites.agent.outgoing_files import Output
-from fedoperator.sites.records.audit import decisions, log
+from fedoperator.sites.records.audit import authors, decisions, log
 from fedoperator.sites.records.audit.log import Entry, Mark
 from fedoperator.sites.records.audit.uploads import PLAIN, SEALED, SIGNED
 from fedoperator.sites.records.consent import recipe_command, script_digests
@@ -55,6 +55,7 @@ class AuditRecorder:
     _decisions: dict[str, Entry] | None = None
     _compared: dict[str, ConsentSpec | None] = field(default_factory=dict)
     _rosters: set[str] = field(default_factory=set)
+    _authors: set[str] = field(default_factory=set)
     _saved: Mark = log.START
     _mismatches: set[str] = field(default_factory=set)
     _unused: dict[str, Entry] = field(default_factory=dict)
@@ -143,7 +144,12 @@ class AuditRecorder:
             for entry in decisions.list_changes(name, spec, latest.get(name)):
                 if decisions.may_restrict(entry):
                     self._draw_token(name, entry)
-                self._append(decisions.add_request(entry, consent) if consent else entry)
+                whole = entry
+                if consent is not None:
+                    whole = decisions.add_request(entry, consent)
+                    whole = authors.add_author(whole, consent.spec, self._authors)
+                self._append(whole)
+                self._authors.add(authors.identify(whole))
                 self._drawn_for.pop(name, None)
                 latest[name] = entry
             self._compared[name] = spec
@@ -164,6 +170,7 @@ class AuditRecorder:
                 ]
             self._decisions = decisions.find_latest(entries)
             self._rosters = {str(one["fingerprint"]) for one in entries if "fingerprint" in one}
+            self._authors = set(map(authors.identify, entries))
             self._compared = {}
         return self._decisions
 

@@ -79,6 +79,6 @@ def _name_whole(given: Path) -> Path:
 
 def _record(options: argparse.Namespace, event: str, **fields: float) -> None:
     if (site := ledger_check.find_site_ledger(options.folder)) is not None:
-        ledger_changes.record_repair(
+        ledger_changes.record_command(
             site.root, site.name, event, uid=options.uid, participant=options.participant, **fields
         )

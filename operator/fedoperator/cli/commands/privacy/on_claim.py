@@ -59,10 +59,8 @@ def _build_without_training(
 ) -> Document:
     saved = saved_settings.read_spec(claim)
     if mount.claim == SITE_CLAIM or (not saved and server.read_claim(SITE_CLAIM)):
-        raise UsageError(
-            "at a site, the agent keeps the ledger; pass --out /site to `kubectl exec "
-            f"deploy/fedtrain-agent -n {server.namespace} -- python -m fedoperator.cli privacy`"
-        )
+        remedy = f"leave out pvc/{mount.claim}, and pass -n {server.namespace}"
+        raise UsageError(f"at a site, the agent keeps the ledger; {remedy}")
     installed = find_installation(server)
     if (image := image or (installed.controller_image if installed else None)) is None:
         raise UsageError(training_pods.describe_missing_image(server))

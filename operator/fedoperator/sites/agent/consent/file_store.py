@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
 
-from fedoperator.api.consent import CheckRequest, ConsentSpec
+from fedoperator.api.consent import Author, CheckRequest, ConsentSpec
 from fedoperator.api.consent_permissions import Permissions
 from fedoperator.api.consent_settings import SiteSettings
 from fedoperator.api.consent_status import NO_ROSTER, Blocker, RequestContext
@@ -30,6 +30,7 @@ from fedoperator.sites.agent.consent.base import (
 )
 from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.records import consequences, new_data, other_limits
+from fedoperator.sites.records.audit import authors
 from fedoperator.sites.records.consent import (
     blockers,
     comparison,
@@ -200,7 +201,9 @@ class FileConsentStore(ConsentFolder):
                 print(f"the consent {name} has a newer answer; yours is not saved")
                 return
             agreed = agreed and agreed.model_copy(update={"check": latest.spec.check})
-            self.save(name, agreed or specs.decline_spec(replace(consent, spec=latest.spec)))
+            answer = agreed or specs.decline_spec(replace(consent, spec=latest.spec))
+            author = Author(via="Command", account=authors.find_login())
+            self.save(name, authors.sign(latest, answer, author))
         except prompt.AnsweredElsewhere:
             print(f"the question about {name} was answered elsewhere", flush=True)
             return
@@ -266,7 +269,8 @@ class FileConsentStore(ConsentFolder):
             # The status may be older than a change, and a running task would then be stopped.
             found = self.scripts.scan(spec.allow, spec.give)
             spec = spec.replace(allow=spec.allow.replace(scripts=dict(found.digests)))
-        self.save(name, spec)
+        author = Author(via="Yes", account=authors.find_login())
+        self.save(name, authors.sign(consent, spec, author))
         if request_text.is_inherited(consent, spec):
             self.log(
                 escape.line(f"the data of {name} is {request_text.describe_data(consent, spec)}")

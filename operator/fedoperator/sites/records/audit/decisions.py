@@ -61,10 +61,7 @@ def list_changes(name: str, spec: ConsentSpec | None, latest: Entry | None) -> l
     if refuse is not None and refuse != allowed and not is_known:
         changes.append({"event": REFUSED, "uid": refuse, **replaced})
     if spec is not None and allow is not None:
-        terms = spec.model_dump(
-            mode="json", by_alias=True, exclude_defaults=True, include={*_PARTS, "live_loss"}
-        )
-        digest = log.hash_line(json.dumps(terms, sort_keys=True).encode())
+        terms, digest = _select_answer(spec), hash_answer(spec)
         given = {"uid": allow.training, "digest": digest, **_hide_variables(terms)}
         given |= _describe_person(spec) | _describe_mapping(spec.give)
         if allow.training != allowed:
@@ -73,6 +70,15 @@ def list_changes(name: str, spec: ConsentSpec | None, latest: Entry | None) -> l
             changed = list(_list_changed_fields(latest, given)) or ["give.env"]
             changes.append({"event": CHANGED, "changed": changed, **given})
     return [{"training": training, "participant": participant, **one} for one in changes]
+
+
+def hash_answer(spec: ConsentSpec) -> str:
+    return log.hash_line(json.dumps(_select_answer(spec), sort_keys=True).encode())
+
+
+def _select_answer(spec: ConsentSpec) -> dict[str, Any]:
+    fields = {*_PARTS, "live_loss", "refuse"}
+    return spec.model_dump(mode="json", by_alias=True, exclude_defaults=True, include=fields)
 
 
 def may_restrict(entry: Entry) -> bool:

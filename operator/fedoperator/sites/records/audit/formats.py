@@ -22,13 +22,13 @@ CSV_HEADS = (
 )
 SHEET_HEADS = (
     *("Entry", "Time (UTC)", "Training", "Participant", "Round", "Event", "What happened"),
-    *("Bytes sent", "Epsilon so far", "Protection", "Training ID", "Digest"),
+    *("Bytes sent", "Epsilon so far", "Protection", "Training ID", "Digest", "Who"),
 )
 
 _LEFT_OUT_OF_TABLE = frozenset(
     {*CSV_HEADS, "allow", "give", "leaves", "scripts", "command", "model", "attempt", "receipt"}
     | {"files", "steps", "parameters", "budget", "protection", "holders", "shown", "asked"}
-    | {"dataFiles", "fileCount", "fileBytes", "listedIn", "imagesDigest"}
+    | {"dataFiles", "fileCount", "fileBytes", "listedIn", "imagesDigest", "author"}
 )
 _DIGEST_DIGITS = 12
 _DETAILS_LIMIT = 200
@@ -77,6 +77,7 @@ def write_sheet(entries: Iterable[Entry], file: TextIO) -> None:
             *map(sent.get, ("bytes", "epsilon")),
             sentences.describe_protection(entry) if sent.get("role") == "Train" else None,
             *map(entry.get, ("uid", "digest")),
+            sentences.describe_author(entry),
         )
         writer.writerow(map(_format_cell, cells))
 
@@ -86,6 +87,8 @@ def format_time(entry: Entry) -> str:
 
 
 def _list_details(entry: Entry) -> Iterator[str]:
+    if author := sentences.describe_author(entry):
+        yield author
     if "role" in entry:
         yield str(entry["role"])
     if "fileCount" in entry:

@@ -10,7 +10,14 @@ from collections.abc import Callable, Mapping
 
 from fedoperator.common import escape
 from fedoperator.common.formatting import join_first, pluralize, truncate
-from fedoperator.sites.records.audit import decisions, ledger_changes, log, trained_files, uploads
+from fedoperator.sites.records.audit import (
+    authors,
+    decisions,
+    ledger_changes,
+    log,
+    trained_files,
+    uploads,
+)
 from fedoperator.sites.records.audit.log import Entry
 from fedoperator.sites.records.audit.uploads import Kind, read_count
 from fedtrain.common.sizes import format_bytes
@@ -41,6 +48,12 @@ def describe(entry: Entry) -> str:
     """What an entry says, without its time, training and round."""
     write = _SENTENCES.get(entry["event"])
     return f"The agent recorded: {_quote(entry['event'])}." if write is None else write(entry)
+
+
+def describe_author(entry: Entry) -> str:
+    """Who has made the entry's decision, or nothing if it is not about one."""
+    is_decision = entry["event"] in decisions.EVENTS | ledger_changes.COMMANDS
+    return authors.describe(entry) if is_decision else ""
 
 
 def describe_protection(update: Entry) -> str:

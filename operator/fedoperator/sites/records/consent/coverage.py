@@ -86,10 +86,9 @@ class Consent:
         return {**about, "spec": spec, "status": status}
 
     def has_answer_of(self, other: Consent) -> bool:
-        """Whether the specs differ at most in a trial or a roster, which answer no question."""
-        first, second = (
-            one.spec.model_dump(exclude={"check", "accepted_roster"}) for one in (self, other)
-        )
+        """Whether the specs differ at most in fields that answer no question."""
+        ignored = {"check", "accepted_roster", "author"}
+        first, second = (one.spec.model_dump(exclude=ignored) for one in (self, other))
         return first == second
 
     @property
