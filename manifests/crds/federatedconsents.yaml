@@ -936,6 +936,57 @@ spec:
                   sharesResult:
                     type: boolean
                     description: Whether the coordinator said that it would offer the final model.
+                  start:
+                    description: The model that the training starts from. A site has only the coordinator's
+                      word for it.
+                    properties:
+                      source:
+                        description: 'Script: the script or the recipe builds it. Training: it is
+                          the model of an earlier training. Files: the coordinator imports it.'
+                        enum:
+                        - Script
+                        - Training
+                        - Files
+                        type: string
+                      name:
+                        example: hospital-a
+                        maxLength: 40
+                        minLength: 1
+                        pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                        title: name of lower-case letters, digits and -
+                        type: string
+                        description: Name of the earlier training.
+                      uid:
+                        example: 1a2b3c4d-0000-4000-8000-000000000000
+                        maxLength: 64
+                        pattern: ^[0-9a-f]{8}[-0-9a-z]{0,56}$
+                        title: uid of a training
+                        type: string
+                        description: UID of the earlier training.
+                      round:
+                        maximum: 1000000000
+                        minimum: 0
+                        type: integer
+                        description: The round of the earlier training that made the model.
+                      hasNewcomers:
+                        type: boolean
+                        description: Whether some participants were not in the earlier training, or
+                          at another site.
+                      newcomers:
+                        items:
+                          example: hospital-a
+                          maxLength: 40
+                          minLength: 1
+                          pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                          title: name of lower-case letters, digits and -
+                          type: string
+                        maxItems: 100
+                        type: array
+                        description: Their names, if the coordinator names the members.
+                        x-kubernetes-list-type: atomic
+                    required:
+                    - source
+                    type: object
                   restore:
                     maxLength: 253
                     title: text
@@ -2123,6 +2174,62 @@ spec:
                     type: boolean
                     description: Whether the coordinator says that it will offer the final model to
                       the sites.
+                  start:
+                    description: The model that the training starts from. A site has only the coordinator's
+                      word for it.
+                    properties:
+                      source:
+                        description: 'Script: the script or the recipe builds it. Training: it is
+                          the model of an earlier training. Files: the coordinator imports it.'
+                        enum:
+                        - Script
+                        - Training
+                        - Files
+                        type: string
+                      name:
+                        example: hospital-a
+                        maxLength: 40
+                        minLength: 1
+                        pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                        title: name of lower-case letters, digits and -
+                        type: string
+                        description: Name of the earlier training.
+                      uid:
+                        example: 1a2b3c4d-0000-4000-8000-000000000000
+                        maxLength: 64
+                        pattern: ^[0-9a-f]{8}[-0-9a-z]{0,56}$
+                        title: uid of a training
+                        type: string
+                        description: UID of the earlier training.
+                      round:
+                        maximum: 1000000000
+                        minimum: 0
+                        type: integer
+                        description: The round of the earlier training that made the model.
+                      hasNewcomers:
+                        type: boolean
+                        description: Whether some participants were not in the earlier training, or
+                          at another site.
+                      newcomers:
+                        items:
+                          example: hospital-a
+                          maxLength: 40
+                          minLength: 1
+                          pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                          title: name of lower-case letters, digits and -
+                          type: string
+                        maxItems: 100
+                        type: array
+                        description: Their names, if the coordinator names the members.
+                        x-kubernetes-list-type: atomic
+                    required:
+                    - source
+                    type: object
+                  hasLearnedHere:
+                    type: boolean
+                    description: Whether the site's audit log has an update without a privacy budget
+                      for the model in `start`. Even without one, that model may have learned from
+                      the site's data in an earlier training.
                   proposedRoster:
                     maxLength: 180000
                     type: string

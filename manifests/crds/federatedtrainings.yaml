@@ -5056,6 +5056,14 @@ spec:
                     description: Its differential privacy guarantee in words, or none.
                     maxLength: 2048
                     type: string
+                  participants:
+                    maxProperties: 1000
+                    type: object
+                    description: The site of each of its participants, or an empty text, so that owners
+                      learn who is new.
+                    additionalProperties:
+                      maxLength: 253
+                      type: string
                   seed:
                     type: integer
                     description: Number from the model's digest that is mixed into spec.seed, so that

@@ -11,6 +11,7 @@ from fedoperator.api.consent import MEMBERS_LIMIT
 from fedoperator.api.consent_permissions import Permissions, Text, Uid
 from fedoperator.api.guarantee import Exposure
 from fedoperator.api.site import MAX_ROSTER_LENGTH
+from fedoperator.api.starting_model import StartingModel
 
 BLOCKERS_LIMIT = 64
 """Largest number of blockers in the status of a FederatedConsent."""
@@ -77,6 +78,12 @@ class RequestContext(StatusModel):
 
     shares_result: bool | None = None
     """Whether the coordinator says that it will offer the final model to the sites."""
+
+    start: StartingModel | None = None
+
+    has_learned_here: bool | None = None
+    """Whether the site's audit log has an update without a privacy budget for the model in `start`.
+    Even without one, that model may have learned from the site's data in an earlier training."""
 
     proposed_roster: Annotated[str, Field(max_length=MAX_ROSTER_LENGTH)] | None = None
     """The roster that the gateway has sent. It has no effect until the owner accepts it."""

@@ -28,6 +28,7 @@ from fedoperator.sites.records.consent import (
     specs,
 )
 from fedoperator.sites.records.consent.coverage import Consent
+from fedoperator.sites.records.consent.overview import Overview
 from fedoperator.sites.records.ledger import location, overview
 from fedoperator.sites.records.results import adapted, final_models
 from fedoperator.sites.records.results.history import History
@@ -129,6 +130,10 @@ def _describe_consent(snapshot: Snapshot, consent: Consent) -> _Fields:
         yield "Status", f"{phase} (round {ended.round})"
     rounds = status.context.rounds if status.context else None
     yield "Rounds", "" if rounds is None or phase else f"{rounds or 'none'} planned"
+    if not phase:
+        request = Overview.of(consent, consent.spec.replace(allow=asked))
+        yield "Starts from", request.describe_start()
+        yield "With", request.describe_members(12)
     answer, is_allowed = describe_answer(consent)
     yield "Consent", answer
     if is_allowed:

@@ -8,11 +8,13 @@ from pydantic import BeforeValidator
 
 from fedoperator.api.guarantee import Exposure
 from fedoperator.api.site import MAX_MEMBERS
+from fedoperator.api.starting_model import StartingModel
 from fedoperator.api.training import Training
 from fedoperator.protocol.message import validate
 from fedoperator.protocol.notices import IDLE_PHASES, CardFacts, Introduction
 from fedoperator.protocol.offers import Offer
 from fedoperator.rounds.jobs.building import preview_workload
+from fedoperator.rounds.model import continuation
 from fedoperator.rounds.privacy import readiness
 from fedoperator.verdicts import guarantee, main_metric, memorization
 from fedoperator.verdicts.result import find_result
@@ -121,6 +123,8 @@ class Announcement:
             del document["awaits_sites"]
         if self.exposure is not None:
             document["exposure"] = self.exposure.model_dump()
+        if self.introduction is not None and self.introduction.start is not None:
+            document["introduction"]["start"] = self.introduction.start.model_dump()
         if self.model is not None and self.model.card.metric is None:
             card = document["model"]["card"]
             del card["metric"], card["less_is_better"]
@@ -148,15 +152,33 @@ def _introduce(training: Training, has_roster: bool) -> Introduction:
         members=names if is_open else (),
         shares_result=spec.share_result is not False,
         has_roster=has_roster,
+        start=_describe_start(training, names_members=bool(is_open)),
     )
+
+
+def _describe_start(training: Training, *, names_members: bool) -> StartingModel | None:
+    spec, earlier = training.spec, training.status.earlier
+    if spec.model.earlier is None:
+        return StartingModel(source="Files" if spec.model.is_given else "Script")
+    if earlier is None:
+        return None
+    start = StartingModel(
+        source="Training", name=earlier.name, uid=earlier.uid, round=earlier.model.round
+    )
+    if (sites := earlier.participants) is None:
+        return start
+    new = [one.name for one in spec.participants if sites.get(one.name) != (one.site or "")]
+    return start.replace(has_newcomers=bool(new), newcomers=new if names_members else None)
 
 
 def _build_requests(
     training: Training, participants: Mapping[str, list[str]]
 ) -> dict[str, list[dict[str, Any]]]:
-    """Each site's requests, once the image and the base model that a consent names are known."""
+    """Each site's requests, once the image and the models that a request names are known."""
     spec, status = training.spec, training.status
     if status.terminal or spec.lacks_image or (spec.model.hub and status.base is None):
+        return {}
+    if continuation.is_unpinned(training):
         return {}
     return {
         site: [Offer.from_workload(preview_workload(training, one)).to_document() for one in names]

@@ -12,6 +12,7 @@ from pydantic import BeforeValidator, Field, StrictBool, StrictInt, model_valida
 
 from fedoperator.api.guarantee import Exposure
 from fedoperator.api.site import MAX_MEMBERS
+from fedoperator.api.starting_model import StartingModel
 from fedoperator.protocol import message
 from fedoperator.protocol.message import Count, Message, Name, OptionalWord, PatchSizes, Uid, Word
 
@@ -111,6 +112,7 @@ class Introduction(Message):
         members: All its participants, if it has a purpose, a contact or a roster to send.
         shares_result: Its `spec.shareResult`.
         has_roster: Whether the gateway has its roster.
+        start: The model that it starts from, once that is known.
     """
 
     purpose: _Text | None = None
@@ -118,6 +120,7 @@ class Introduction(Message):
     members: Annotated[tuple[Name, ...], Field(max_length=MAX_MEMBERS)] = ()
     shares_result: StrictBool = True
     has_roster: StrictBool = False
+    start: Annotated[StartingModel | None, message.LENIENT] = None
 
 
 class TrainingNotice(Message):

@@ -117,6 +117,7 @@ def _render_overview(request: Request) -> Raw:
         [
             ("Who asks", join([paragraph(overview.describe_contact()), markup.note(who)])),
             ("Why", overview.describe_purpose()),
+            ("Starts from", overview.describe_start()),
             ("With whom", overview.describe_members(12)),
             ("Which columns", overview.describe_columns()),
             ("What leaves", _summarize_outputs(request)),
@@ -206,7 +207,7 @@ def _describe_program(request: Request) -> Raw:
         what.append(" Have someone you trust read it.")
     base = None
     if allow.base:
-        base = paragraph("It builds on the existing model ", Code(allow.base.hub), ".")
+        base = paragraph("Its base model is ", Code(allow.base.hub), ".")
     plan = f"The coordinator plans {rounds:,} rounds, and may add more." if rounds else ""
     if allow.shared_noise is not None:
         plan = f"It runs for at most {allow.shared_noise.rounds:,} rounds."

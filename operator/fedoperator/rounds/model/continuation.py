@@ -102,6 +102,7 @@ def pin(
         model=model.replace(base_model=_find_base_digest(earlier)),
         base=earlier.status.base,
         privacy=guarantee.describe_record(earlier),
+        participants={one.name: one.site or "" for one in spec.participants},
         seed=zlib.crc32(model.digest.encode()) % 2**31,
     )
     status = training.status.replace(earlier=pinned)

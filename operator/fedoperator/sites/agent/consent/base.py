@@ -19,6 +19,7 @@ from fedoperator.sites.records.consent.blockers import Reason, lack_consent
 from fedoperator.sites.records.consent.coverage import Consent, find_blockers
 from fedoperator.sites.records.consent.data_terms import Revision
 from fedoperator.sites.records.consent.recipe_command import check_answers
+from fedoperator.sites.records.ledger import logged_spending
 from fedtrain.contract import Role
 
 
@@ -106,6 +107,7 @@ def evaluate(
     context = context.replace(
         restore=restores.read_last(root),
         follows_other_folder=restores.follows_other_folder(root) or None,
+        has_learned_here=logged_spending.has_taught_without_budget(root, context.start) or None,
     )
     found = find_blockers(old, offer, now) or shown_request.check(old.spec, context)
     found = found or list(check_code()) or list(check_site())

@@ -38,6 +38,7 @@ class Coordinator:
                     contact=said.contact and escape.line(" ".join(said.contact.split()))[:200],
                     members=list(said.members) or None,
                     shares_result=said.shares_result,
+                    start=said.start,
                 )
         if rounds == 0 and task.role not in (Role.INIT, Role.EVALUATE):
             rounds = None  # the offer contradicts the notice
@@ -51,6 +52,7 @@ class Coordinator:
             contact=known.contact,
             members=known.members,
             shares_result=known.shares_result,
+            start=known.start,
             proposed_roster=self.list_rosters().get(task.uid, known.proposed_roster),
             rounds=rounds,
             key_holders=None if task.roster is None else holders,

@@ -22,6 +22,7 @@ from fedoperator.sites.records.consent.change import Change as Change
 from fedoperator.sites.records.consent.change import Changes as Changes
 from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.layout import quote
+from fedoperator.sites.records.consent.overview import CLAIM, Overview
 from fedoperator.sites.records.consent.protection_changes import list_texts
 from fedoperator.sites.records.consent.recipe_command import RecipeCommand
 from fedtrain.contract import RECIPE_OPTIONS
@@ -52,6 +53,7 @@ def compare(
         *protection_changes.compare_rosters(old.roster, new.roster, *holders),
         *(() if out is None else script_changes.compare(old.scripts, new.scripts, folder, out)),
         *_compare_introductions(last.spec, context),
+        *_compare_start(last.spec, Overview.of(consent, spec)),
         *_compare_commands(old, new),
         *_compare_variables(old, new),
         *_compare_base_models(old.base, new.base),
@@ -72,6 +74,21 @@ def compare(
 def _compare_introductions(last: ConsentSpec, context: RequestContext) -> Iterator[Change]:
     for name, old, new in shown_request.list_changes(shown_request.find(last), context):
         yield Change(name.capitalize(), f"The {name} is now {quote(new)}; it was {quote(old)}.")
+
+
+def _compare_start(last: ConsentSpec, overview: Overview) -> Iterator[Change]:
+    """A starting model that exists already, and the members who are new."""
+    shown, context = shown_request.find(last), overview.context
+    is_given = context.start is not None and context.start.source != "Script"
+    if shown is not None and shown.training == overview.allow.training:
+        if (shown.start, shown.members) == (context.start, context.members):
+            return
+    elif is_given:
+        yield Change("Model", f"{overview.name_start()} is the starting point, {CLAIM}.")
+    if newcomers := overview.describe_newcomers(shown.members if shown else None):
+        if is_given:
+            newcomers += f" They would get a model that {overview.describe_learning()}."
+        yield Change("Members", newcomers, is_weaker=bool(context.has_learned_here))
 
 
 def _compare_commands(old: Permissions, new: Permissions) -> Iterator[Change]:

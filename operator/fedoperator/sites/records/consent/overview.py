@@ -1,6 +1,6 @@
 """Answers an owner's first questions about a request, for the terminal and the web page alike."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Self
 
@@ -13,7 +13,8 @@ from fedoperator.sites.records.consent.coverage import Consent
 from fedoperator.sites.records.consent.recipe_command import RecipeCommand, find_person
 from fedtrain.contract import TEMPLATE_ROLES
 
-_CLAIM = "says the coordinator"
+CLAIM = "says the coordinator"
+_ROSTER = "according to the list of members (roster) that you have accepted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,27 +39,69 @@ class Overview:
         """The answers that the other rows of a request lack."""
         yield "Contact", self.describe_contact()
         yield "Purpose", self.describe_purpose()
+        if start := self.describe_start():
+            yield "Starts from", start
         yield "With", self.describe_members(100)
         yield "You get", self.describe_result()
 
     def describe_contact(self) -> str:
         if not self.context.contact:
             return "The coordinator has named no contact."
-        return f"{self.quote(self.context.contact)}, {_CLAIM}."
+        return f"{self.quote(self.context.contact)}, {CLAIM}."
 
     def describe_purpose(self) -> str:
         if not self.context.purpose:
             return "The coordinator has stated no purpose."
-        return f"{self.quote(self.context.purpose)}, {_CLAIM}."
+        return f"{self.quote(self.context.purpose)}, {CLAIM}."
+
+    def describe_start(self) -> str:
+        """Nothing for a model that the program builds. A site can never tell that a model has not
+        learned from its data, because it does not know the model's whole history."""
+        start = self.context.start
+        if start is None:
+            return f"The coordinator has not said which model. It {self.describe_learning()}."
+        if start.source == "Script":
+            return ""
+        return f"{self.name_start()}, {CLAIM}. It {self.describe_learning()}."
+
+    def name_start(self) -> str:
+        start = self.context.start
+        if start is None or start.name is None:
+            return "A model that the coordinator supplies"
+        when = "" if start.round is None else f" after round {start.round}"
+        return f"The model of the training {start.name}{when}"
+
+    def describe_learning(self) -> str:
+        verb = "has" if self.context.has_learned_here else "may have"
+        return f"{verb} learned from your data without a privacy budget"
+
+    def describe_newcomers(self, known: Sequence[str] | None = None) -> str:
+        """Who else is not in the continued training, or among the members that the owner has
+        `known` at their last consent."""
+        start, members = self.context.start, self.context.members or []
+        stated = (start and start.newcomers) or []
+        added = [name for name in members if known and name not in known]
+        new = dict.fromkeys([*added, *stated])
+        names = [layout.quote(name) for name in new if name != self.participant]
+        if names:
+            is_checked = self.context.is_roster_read and set(stated) <= set(added)
+            verb = "is" if len(names) == 1 else "are"
+            source = _ROSTER if is_checked else CLAIM
+            return f"Of the members, {join_names(names, 12)} {verb} new, {source}."
+        if start is not None and start.has_newcomers and not stated:
+            return f"Some members are new, {CLAIM}."
+        return ""
 
     def describe_members(self, most: int) -> str:
+        return f"{self._name_members(most)} {self.describe_newcomers()}".rstrip()
+
+    def _name_members(self, most: int) -> str:
         own, members = self.participant, self.context.members
         if not members:
             return "The coordinator has not said who else takes part."
         others = [layout.quote(name) for name in members if name != own]
-        source = "according to the list of members (roster) that you have accepted"
         names = join_names(others, most) or "Nobody else"
-        return f"{names}, {source if self.context.is_roster_read else _CLAIM}."
+        return f"{names}, {_ROSTER if self.context.is_roster_read else CLAIM}."
 
     def describe_columns(self) -> str:
         if (command := RecipeCommand.parse(self.allow)) is None:
@@ -79,4 +122,4 @@ class Overview:
             return "The coordinator has not said whether you get the finished model."
         if not self.context.shares_result:
             return "Not the finished model, which the coordinator keeps."
-        return f"The finished model, like every site that contributes, {_CLAIM}."
+        return f"The finished model, like every site that contributes, {CLAIM}."

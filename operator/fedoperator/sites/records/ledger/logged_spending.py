@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Self
 
 from fedoperator.api.consent import DEFAULT_LEDGER
+from fedoperator.api.starting_model import StartingModel
 from fedoperator.common.formatting import join_first
 from fedoperator.sites.records import account
 from fedoperator.sites.records.audit import decisions, ledger_changes, log, uploads
@@ -77,6 +78,7 @@ class Logged:
         uses: What the tasks have trained on, by the training's uid.
         counts_linked: For each training's uid, whether its first task has named its ledger, and so
             has counted the other ledgers of its data.
+        unbounded: The first round with an update that had no budget, by the training's uid.
     """
 
     mark: log.Mark = log.START
@@ -86,6 +88,7 @@ class Logged:
     sent: dict[tuple[str, str, str], tuple[PrivateTraining, str]] = field(default_factory=dict)
     uses: dict[str, set[DataUse]] = field(default_factory=dict)
     counts_linked: dict[str, bool] = field(default_factory=dict)
+    unbounded: dict[str, int] = field(default_factory=dict)
 
     def list_uses(self) -> Iterator[DataUse]:
         """A training whose tasks are older than the log is known only by its consent."""
@@ -106,6 +109,8 @@ class Logged:
                 self._add_task(entry, *who)
             elif event == uploads.EVENT and uploads.has_budget(entry):
                 self._add_result(entry, *who)
+            elif event == uploads.EVENT and uploads.classify(entry) is uploads.Kind.UPDATE:
+                self.unbounded.setdefault(who[0], uploads.read_count(entry, "round"))
         except KeyError, TypeError, ValueError, AttributeError:
             return  # no agent wrote this entry, and `site log --verify` reports a changed one
 
@@ -177,6 +182,17 @@ def find_chosen_limit(entries: Iterable[log.Entry], name: str) -> Limit | None:
     for entry in entries:
         logged.add(entry)
     return logged.chosen.get(name)
+
+
+def has_taught_without_budget(root: Path, start: StartingModel | None) -> bool:
+    """Whether the site is known to have sent an update without a budget for this model."""
+    if start is None or start.uid is None or start.round is None:
+        return False
+    try:
+        first = read_log(root).unbounded.get(start.uid)
+    except OSError:  # the agent reports that, and the request says that it may have
+        return False
+    return first is not None and first <= start.round
 
 
 def _compare(logged: Logged, name: str, known: Ledger, parts: Sequence[Ledger]) -> Loss:
