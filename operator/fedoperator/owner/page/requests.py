@@ -207,7 +207,7 @@ def _describe_program(request: Request) -> Raw:
         what.append(" Have someone you trust read it.")
     base = None
     if allow.base:
-        base = paragraph("Its base model is ", Code(allow.base.hub), ".")
+        base = paragraph("It builds on the existing model ", Code(allow.base.hub), ".")
     plan = f"The coordinator plans {rounds:,} rounds, and may add more." if rounds else ""
     if allow.shared_noise is not None:
         plan = f"It runs for at most {allow.shared_noise.rounds:,} rounds."
