@@ -70,6 +70,15 @@ def test_only_the_last_failure_keeps_its_disk_until_the_member_succeeds(pods):
     assert job not in cluster.jobs
 
 
+def test_a_member_that_was_lost_for_a_round_gives_its_disk_back_after_the_next():
+    cluster = start(2 * GIB, 3, rounds=2, retries=0, quorum={"minimum": 2})
+    cluster.mark_ready(failed := cluster.task("north"))
+    cluster.settle().crash(failed)
+    cluster.settle().run_to_end().settle()
+    assert cluster.training.status.phase == "Succeeded"
+    assert cluster.list_disks() == []
+
+
 def test_a_quota_that_refuses_the_disk_is_named():
     cause = "exceeded quota: disks, requested: requests.storage=11Gi"
     message = f'ephemeral volume copy: create PVC a-copy: "a-copy" is forbidden: {cause}'

@@ -30,16 +30,16 @@ def free_disks(spec: TrainingSpec, observed: Observed, rounds: Rounds, plan: Pla
 def _has_succeeded_since(job: WorkloadStatus, rounds: Rounds) -> bool:
     """Whether the participant has succeeded in the Job's round or a later one, and has no task that
     is failing now. A resident Job is named after its first task, which may be long past."""
-    has_succeeded = False
-    for number, rnd in rounds.items():
-        for _, task in rnd.status.tasks():
-            if task.name != job.key.participant or number < job.key.round:
-                continue
-            if task.state in ("Reported", "Accepted"):
-                has_succeeded = True
-            elif task.last_failure:
-                return False
-    return has_succeeded
+    for number in sorted(rounds, reverse=True):
+        if number < job.key.round:
+            break
+        tasks = [one for _, one in rounds[number].status.tasks() if one.name == job.key.participant]
+        others = [task for task in tasks if task.state not in ("Reported", "Accepted")]
+        if any(task.last_failure for task in others):
+            return False
+        if len(others) < len(tasks):
+            return True
+    return False
 
 
 def make_room(spec: TrainingSpec, observed: Observed, rounds: Rounds, plan: Plan) -> Plan:
