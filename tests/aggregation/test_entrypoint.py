@@ -34,7 +34,7 @@ def test_a_task_of_another_kind_breaks_the_contract(federation: Any, run_task: M
 def test_a_full_exchange_is_charged_to_nobody_and_leaves_nothing(
     federation: Any, code: str, where: str
 ) -> None:
-    target = "_preallocate" if where == "the allocation" else "write_fully"
+    target = "preallocate" if where == "the allocation" else "write_fully"
     ended = federation.run_with(f"""
 import errno
 from fedtrain.files import tensorfile
@@ -53,7 +53,7 @@ def test_an_exchange_that_became_read_only_is_charged_to_nobody(federation: Any)
 from fedtrain.files import tensorfile
 def refuse(*_):
     raise OSError(30, "Read-only file system")
-tensorfile._preallocate = refuse
+tensorfile.preallocate = refuse
 """)
     assert (ended.code, ended.message.reason) == (74, "ExchangeNotWritable")
 

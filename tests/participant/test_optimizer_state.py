@@ -20,7 +20,7 @@ from fedtrain.checkpoint.optimizer_tensors import get_hyperparameters
 from fedtrain.contract import SCRATCH_ENV
 from fedtrain.distributed.collective import SingleRank
 from fedtrain.distributed.error_sync import SyncedRanks
-from fedtrain.errors import ContractError, TryAgain
+from fedtrain.errors import ContractError, ExchangeError, TryAgain
 from fedtrain.models.factory import create_weights
 from fedtrain.participant.exchange_store import Store
 from fedtrain.participant.head_start import HeadStart
@@ -293,3 +293,15 @@ def test_large_tensors_have_a_file_each_and_the_state_is_restored(
     federation.accept(1, {"north": (1, 1)})
     assert len(list(Path(federation.scratch).rglob("*.distcp"))) >= 8
     torch.testing.assert_close(Site(federation).began(2, 1), site.began(2, 1), rtol=0, atol=0)
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize(("kind", "moments"), [("AdamW", 2), ("SGD", 1)])
+def test_a_round_does_not_begin_without_room_for_the_state(federation, monkeypatch, kind, moments):
+    """A privacy budget would pay for the round before the state is saved."""
+    site = Site(federation, kind)
+    needed = (1 + moments) * sum(one.nbytes for one in site.model.parameters())
+    usage = shutil.disk_usage(".")._replace(free=needed - 1)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    with pytest.raises(ExchangeError, match=f"needs {needed} bytes"):
+        next(site.enter(1))

@@ -10,7 +10,8 @@ from fedtrain.checkpoint.round_state import RoundState
 from fedtrain.contract import Exit, Message
 from fedtrain.errors import ExchangeError
 from fedtrain.files.schema import Schema, TensorSpec
-from fedtrain.participant.room import check_room
+from fedtrain.hub import spare_file
+from fedtrain.participant.room import check_room, measure_residual
 from tests.support.served import SCRIPT, ServingHub, a_task, finish, initialize
 
 MODEL = Schema.from_specs([TensorSpec(name="w", dtype="F32", shape=(1000,), kind="parameter")])
@@ -32,11 +33,24 @@ def test_the_update_and_a_new_residual_must_fit(tmp_path, monkeypatch, total, fr
     for name, size in (("1-1", outdated), ("2-1", 4000)):
         (tmp_path / name).mkdir()
         (tmp_path / name / "residual.safetensors").write_bytes(bytes(size))
+    growth = measure_residual(state, MODEL)
     if fits:
-        check_room(tmp_path / "updates/1", MODEL, state, MODEL)
+        check_room(tmp_path / "updates/1", MODEL, state, growth)
     else:
         with pytest.raises(ExchangeError, match="8,000 bytes"):
-            check_room(tmp_path / "updates/1", MODEL, state, MODEL)
+            check_room(tmp_path / "updates/1", MODEL, state, growth)
+
+
+@pytest.mark.parametrize("spare", [0, 10**6])
+def test_a_copy_holds_exactly_the_updates_room_during_the_round(tmp_path, monkeypatch, spare):
+    monkeypatch.setenv(contract.COPIES_ENV, str(tmp_path))
+    monkeypatch.setenv(contract.ROOT_ENV, str(tmp_path))
+    (tmp_path / "global").mkdir()
+    if spare:
+        (tmp_path / "sent").write_bytes(bytes(spare))
+        spare_file.keep(tmp_path / "sent")
+    check_room(tmp_path / "updates/1", MODEL, None, 0)
+    assert 4000 <= spare_file.measure() <= 2**16
 
 
 @pytest.mark.promise

@@ -247,7 +247,7 @@ class TensorWriter:
         try:
             if os.fstat(self._fd).st_size > self.size:
                 os.ftruncate(self._fd, self.size)
-            _preallocate(self._fd, self.size)
+            preallocate(self._fd, self.size)
             write_fully(self._fd, 0, memoryview(header))
         except BaseException:
             self._discard()
@@ -373,10 +373,10 @@ def write_fully(fd: int, offset: int, data: memoryview) -> None:
         done += os.pwrite(fd, data[done:], offset + done)
 
 
-def _preallocate(fd: int, size: int) -> None:
+def preallocate(fd: int, size: int) -> None:
     """Reserve the file's space, to notice a full disk early; not every volume supports this.
 
-    `_preallocate` calls Linux's fallocate, because posix_fallocate writes to every block on a file
+    `preallocate` calls Linux's fallocate, because posix_fallocate writes to every block on a file
     system without support.
     """
     fallocate = getattr(ctypes.CDLL(None, use_errno=True), "fallocate", None)

@@ -114,7 +114,7 @@ class FileClient:
         response = self._request("GET", path, headers={"Range": f"bytes={start}-"})
         if response.status != HTTPStatus.PARTIAL_CONTENT:
             start = 0
-            if path.startswith(contract.GLOBAL_FOLDER) and target.name == contract.MODEL_FILE:
+            if path.startswith(contract.GLOBAL_FOLDER) and target.match(spare_file.MODEL_FILES):
                 spare_file.move_to(partial)
         partial.touch()
         with partial.open("r+b") as file:

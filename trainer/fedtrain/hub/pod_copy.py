@@ -86,7 +86,8 @@ def discard_earlier(task: ParticipantTask) -> None:
     with _lock(os.environ[ROOT_ENV]) as root:
         for folder in (*root.glob("global/*/*/"), *root.glob("updates/*/*/*/")):
             if folder.relative_to(root).as_posix() not in (task.input, task.output):
-                spare_file.keep(folder / contract.MODEL_FILE)
+                for file in list(folder.glob(spare_file.MODEL_FILES)):
+                    spare_file.keep(file)
                 publication.remove(folder)
 
 

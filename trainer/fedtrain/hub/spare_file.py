@@ -10,6 +10,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from fedtrain.contract import COPIES_ENV, GLOBAL_FOLDER, ROOT_ENV
+lazy from fedtrain.files import tensorfile
+
+MODEL_FILES = "model*.safetensors"
+"""The pattern of a global model's file, or of its shards."""
 
 
 def keep(file: Path) -> None:
@@ -26,11 +30,20 @@ def move_to(target: Path) -> None:
             spare.replace(target)
 
 
+def reserve(size: int) -> None:
+    """Make the spare as large as the update, so that no checkpoint can take that room, and the
+    spare takes no other. Raises OSError."""
+    if spare := _locate():
+        with spare.open("ab") as file:
+            file.truncate(size)
+            tensorfile.preallocate(file.fileno(), size)
+
+
 def measure() -> int:
-    """The spare's bytes. Raises OSError."""
+    """The bytes that the spare takes on the disk. Raises OSError."""
     if spare := _locate():
         with suppress(FileNotFoundError):
-            return spare.stat().st_size
+            return spare.stat().st_blocks * 512
     return 0
 
 

@@ -43,6 +43,12 @@ class LocalTensors:
         self._names = tuple(self._shapes if names is None else names)
         self._initial: dict[str, list[tuple[int, Array]]] | None = None
 
+    @property
+    def size(self) -> int:
+        """The bytes that `write` saves."""
+        names = set(self._names)
+        return sum(info.nbytes for info in self._weights.schema.layout() if info.name in names)
+
     def write(self, folder: Path) -> None:
         own = {name: self._weights.raw_values(name) for name in self._names}
         infos = plan((name, dtype, self._shapes[name]) for name, (dtype, _) in own.items())
