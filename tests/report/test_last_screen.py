@@ -104,7 +104,8 @@ def test_a_continued_training_is_not_told_to_add_the_baseline_alone():
         console.format_result(one, None, None, commands=COMMANDS) for one in (training, continued)
     )
     assert "add the baseline Alone" in first
-    assert "These verdicts compare with INITIAL, the earlier model." in second
+    assert "These verdicts compare with INITIAL." in second
+    assert ["add Alone" in page.render(one, []) for one in (training, continued)] == [True, False]
 
 
 def test_an_untested_metric_stands_beside_the_command_and_does_not_withhold_it():

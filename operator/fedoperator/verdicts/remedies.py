@@ -24,6 +24,8 @@ def list_remedies(spec: TrainingSpec) -> list[Remedy]:
 
 def may_add_alone(spec: TrainingSpec) -> bool:
     """Whether the spec could get the baseline Alone without another change."""
+    if spec.model.earlier is not None:  # Alone would start from a shared model too
+        return False
     is_by_all = spec.evaluation is None or spec.evaluation.by == "Participants"
     return is_by_all and spec.evaluator is None and not spec.delivers_best
 

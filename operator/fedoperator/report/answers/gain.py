@@ -76,12 +76,10 @@ def _render_table(key: str, listed: Sequence[tuple[str, Gain]], number: int) -> 
 
 def _explain_absence(training: Training) -> tuple[str, str]:
     if "Alone" not in training.spec.baselines:
-        how = "add Alone to `evaluation.baselines` in the next one"
-        if training.spec.delivers_best:
-            how += ", which then needs `result: Last`"
-        elif not may_add_alone(training.spec):
-            how += ", and let every participant evaluate"
-        return "Not measured", f"This training makes no such comparison. To get it, {how}."
+        why = "This training makes no such comparison."
+        if may_add_alone(training.spec):
+            why += " To get it, add Alone to `evaluation.baselines` in the next one."
+        return "Not measured", why
     if result.keeps_scores_private(training):
         where = "Each site finds its own comparison on its page, and in its model card."
         if not training.spec.has_sites:

@@ -57,8 +57,6 @@ def format_table(
         lines.append(f"and {pluralize(more, 'more participant')}")
     if verdicts and lacks_alone:
         advice = "; add the baseline Alone to see who gained" if may_add_alone(spec) else ""
-        if spec.model.earlier:  # Alone would start from it too
-            advice = ", the earlier model"
         lines.append(f"These verdicts compare with INITIAL{advice}.")
     return ["", *map(escape.line, [*lines, *_describe_worst_fields(rows)])]
 
