@@ -160,6 +160,41 @@ def test_a_failed_evaluation_stands_in_place_of_the_score():
     assert read_cell(render(cluster), "west", "accuracy, last") == "ScriptFailed"
 
 
+def until_alone() -> SimulatedCluster:
+    """Only west has yet to finish training alone."""
+    cluster = start(rounds=1, **SPECS["alone"])
+    while not cluster.settle().active_tasks(Role.ALONE):
+        cluster.succeed_all()
+    for name in NAMES[:2]:
+        cluster.succeed(cluster.task(name, Role.ALONE))
+    return cluster.settle()
+
+
+def test_a_member_that_hangs_while_it_trains_alone_is_missing_only_from_that(describe):
+    cluster = until_alone()
+    cluster.mark_ready(cluster.task("west", Role.ALONE))
+    cluster.settle().advance_time(hours=3)
+    assert cluster.settle().training.status.phase == "Succeeded"
+    lost = {("missing", 1, "training alone by west", "Late")}
+    assert list_shown(render(cluster)) == list_described(describe(cluster)) == lost
+    assert "missing? west from training alone in round 1" in read_missing(cluster)
+    assert "Before training" in read_card("how-good", cluster.training)
+
+
+def test_the_headline_names_a_member_once_and_explains_the_reason():
+    cluster = start(**SPECS["alone"] | {"rounds": 2, "retries": 0}).in_round(2)
+    while tasks := cluster.settle().active_tasks():
+        for key in tasks:
+            if key.participant == "west" and key.role is not Role.EVALUATE:
+                cluster.fail(key, Failure.COUNTED, "NotFinite")
+            else:
+                cluster.succeed(key)
+    card = read_missing(cluster)
+    assert "missing? west at the end The model" in card
+    assert "training alone by west is missing" in card
+    assert "NotFinite" not in card
+
+
 def test_a_removed_member_whose_update_is_in_the_model_is_named():
     cluster = start().in_round(2).edit_spec(participants=[{"name": name} for name in NAMES[:2]])
     assert "2 of 2 participants, and from west (removed since)" in read_missing(

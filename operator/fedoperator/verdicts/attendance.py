@@ -20,6 +20,9 @@ _EXPLANATIONS = {
     BUDGET_SPENT: "too little privacy budget was left",
     "Quarantined": "it was excluded after repeated failures",
     "ScriptFailed": "its script failed",
+    "NotFinite": "its numbers became NaN or infinite",
+    "OOMKilled": "it exceeded its memory limit",
+    "OutOfMemory": "it ran out of memory",
     "SchemaMismatch": "its model has a different shape",
     "LabelsMismatch": "its labels differ from the others'",
 }
@@ -51,10 +54,15 @@ class Absence:
     attempts: int = 0
 
     @property
+    def work(self) -> str:
+        """Such as `evaluation`; empty for a round's training, and for fedtrain's own tasks."""
+        return _TASKS.get(self.role, "")
+
+    @property
     def task(self) -> str:
         """`west`, `evaluation by west` or `aggregate`."""
-        if self.role in _TASKS and self.name:
-            return f"{_TASKS[self.role]} by {self.name}"
+        if self.work and self.name:
+            return f"{self.work} by {self.name}"
         return self.name or str(self.role)
 
     @property

@@ -39,17 +39,18 @@ def list_losers(spec: TrainingSpec, baselines: Baselines) -> list[Loser]:
 
 def find_fall(spec: TrainingSpec, baselines: Baselines) -> Fall | None:
     """How the model `together` has fallen, or None if it has not."""
-    baselines = _drop_alone(spec, baselines)
+    baselines = drop_alone(spec, baselines)
     measured = gain.list_measured(spec, baselines).values()
     rows = [row for row in measured if row.initial and row.together]
     return _judge(spec, pool(rows, gain.find_totals(baselines))) if rows else None
 
 
-def _drop_alone(spec: TrainingSpec, baselines: Baselines) -> Baselines:
+def drop_alone(spec: TrainingSpec, baselines: Baselines) -> Baselines:
     """The baselines as if nobody had trained alone.
 
-    The stored means leave out whoever lacks the baseline Alone, although that evaluator counts for
-    a fall. Such means are computed again, with the test records as the samples.
+    The stored means leave out whoever lacks the baseline Alone, although that evaluator counts
+    when a model is compared with the initial one. Such means are computed again, with the test
+    records as the samples.
     """
     rows = [row.replace(alone={}) for row in baselines.participants]
     initial, together = dict(baselines.mean.initial), dict(baselines.mean.together)

@@ -1,6 +1,7 @@
 """Says who is missing from the result, from some rounds or from the open round, and why."""
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from fedoperator.common.formatting import format_ranges, join_first, join_names, pluralize
 from fedoperator.report.data.page_data import ReportData
@@ -14,12 +15,25 @@ _FORGOTTEN = "the reason is no longer recorded"
 _NOT_INVITED = "no stored round of this model invited it"
 
 
+class _Missing(NamedTuple):
+    """`when` follows the member in the headline, and `what` follows the `subject` in a line."""
+
+    member: str
+    subject: str
+    when: str
+    what: str
+    reasons: list[str]
+
+
 def render(figures: ReportData) -> Raw:
     lines, when_by_name = [], dict[str, str]()
-    for name, when, what, reasons in _list_missing(figures):
-        when_by_name.setdefault(name, when)
+    missing = list(_list_missing(figures))
+    # The headline names each member once, and a missing update matters more than another task.
+    for one in sorted(missing, key=lambda one: one.subject != one.member):
+        when_by_name.setdefault(one.member, one.when)
+    for _, subject, _, what, reasons in missing:
         why = join_first([attendance.explain(reason) for reason in dict.fromkeys(reasons)], 3)
-        lines.append(markup.join([element("b", name), f" {what}: {why}."]))
+        lines.append(markup.join([element("b", subject), f" {what}: {why}."]))
     groups = []
     for when in dict.fromkeys(when_by_name.values()):
         names = [name for name, own in when_by_name.items() if own == when]
@@ -36,13 +50,13 @@ def render(figures: ReportData) -> Raw:
     )
 
 
-def _list_missing(figures: ReportData) -> Iterator[tuple[str, str, str, list[str]]]:
-    """Who, the headline's words for when, what it has missed, and the reasons; the worst first."""
+def _list_missing(figures: ReportData) -> Iterator[_Missing]:
+    """The worst first."""
     result, status = figures.result, figures.training.status
     gaps = attendance.find_gaps(figures.training.spec, figures.records)
     published = {one.spec.round for one in figures.records if one.status.phase == "Published"}
     for name in result.absent if result else ():
-        yield name, "", "has no update in the model", gaps.pop(name, [_NOT_INVITED])
+        yield _Missing(name, name, "", "has no update in the model", gaps.pop(name, [_NOT_INVITED]))
     at_end = {*(result.missing_at_end if result else ()), *(status.missing_at_end or ())}
     others: dict[str, list[attendance.Absence]] = {}
     for one in figures.setbacks:
@@ -51,12 +65,16 @@ def _list_missing(figures: ReportData) -> Iterator[tuple[str, str, str, list[str
     for task, own in others.items():
         numbers = sorted({one.round for one in own})
         when = f" in round{'s' * (len(numbers) > 1)} {format_ranges(numbers)}"
-        yield task, when, f"is missing{when}", [one.reason for one in own]
+        first, reasons = own[0], [one.reason for one in own]
+        work = f" from {first.work}" if first.work else ""
+        yield _Missing(first.name, task, work + when, f"is missing{when}", reasons)
     for name in sorted(at_end - gaps.keys()):
-        yield name, " at the end", "was missing at the end", [_FORGOTTEN]
+        yield _Missing(name, name, " at the end", "was missing at the end", [_FORGOTTEN])
     for name in sorted(gaps, key=lambda name: (name not in at_end, -len(gaps[name]), name)):
         when = " at the end" if name in at_end else " in some rounds"
-        yield name, when, f"missed {pluralize(len(gaps[name]), 'round')}", gaps[name]
+        yield _Missing(
+            name, name, when, f"missed {pluralize(len(gaps[name]), 'round')}", gaps[name]
+        )
 
 
 def _describe_model(figures: ReportData) -> tuple[str, str]:

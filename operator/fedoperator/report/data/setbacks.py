@@ -18,7 +18,8 @@ def list_setbacks(training: Training, rounds: Iterable[FederatedRound]) -> Itera
         for role, task in rnd.status.tasks():
             is_waiting = task.is_open and not training.status.terminal
             if task.is_lost:
-                if role is Role.EVALUATE or (task.last_failure and role is not Role.TRAIN):
+                is_at_fault = task.state != "Dropped" or task.last_failure
+                if role is Role.EVALUATE or (is_at_fault and role is not Role.TRAIN):
                     yield attendance.judge_task(rnd, task, role)
             elif is_waiting and task.reason:
                 yield replace(attendance.judge_task(rnd, task, role), kind="waiting")
