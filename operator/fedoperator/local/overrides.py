@@ -4,11 +4,10 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from fedoperator.common import yaml_text
+from fedoperator.common import field_paths, yaml_text
 from fedoperator.common.errors import UnreadableError, UsageError
 
 _PATH = re.compile(r"[\w-]+(\.[\w-]+|\[[^\[\]]+\])*")
-_STEP = re.compile(r"\[([^\[\]]+)\]|([\w-]+)")
 
 
 def parse(settings: Sequence[str]) -> dict[str, object]:
@@ -37,8 +36,7 @@ def _parse_value(path: str, text: str) -> object:
 def apply(document: dict[str, Any], values: Mapping[str, object]) -> dict[str, Any]:
     """A copy with these values, of which None removes its field. Raises UsageError."""
     for path, value in values.items():
-        steps = [entry or field for entry, field in _STEP.findall(path)]
-        document = _replace(document, ["spec", *steps], value, path)
+        document = _replace(document, ["spec", *field_paths.split(path)], value, path)
     return document
 
 

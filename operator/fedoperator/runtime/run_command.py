@@ -23,10 +23,15 @@ def record(folder: RunDir, arguments: Sequence[str], overridden: Sequence[str] =
 
 def check_overrides(folder: RunDir, overridden: Sequence[str]) -> None:
     """Raise UsageError if the file would undo a --set of the run's last command."""
-    if lost := [path for path in _read(folder).get("overridden", ()) if path not in overridden]:
+    if lost := [path for path in list_overridden(folder) if path not in overridden]:
         flags = " ".join(f"--set {path}=VALUE" for path in lost)
         remedy = "repeat that to resume it, or use another --out"
         raise UsageError(f"--out: its run was started with {flags}; {remedy}")
+
+
+def list_overridden(folder: RunDir) -> list[str]:
+    """The paths that the run's last command has given to --set."""
+    return list(_read(folder).get("overridden", ()))
 
 
 def _read(folder: RunDir) -> Any:
@@ -39,8 +44,12 @@ def describe(folder: RunDir, given: str) -> str:
     started = _read(folder)
     # The command of a folder that was moved or copied would continue another run.
     if not started.get("arguments") or started["out"] != str(folder.root.resolve()):
-        return f"`fedtrain run FILE --out {shlex.quote(given)}` with the same flags as before"
+        return describe_without_flags(given)
     command = shlex.join(["fedtrain", "run", *started["arguments"]])
     if started["cwd"] == str(Path.cwd()):
         return f"`{command}`"
     return f"`(cd {shlex.quote(started['cwd'])} && {command})`"
+
+
+def describe_without_flags(given: str) -> str:
+    return f"`fedtrain run FILE --out {shlex.quote(given)}` with the same flags as before"

@@ -59,5 +59,6 @@ def test_a_run_shows_its_result_before_it_ends_by_itself(clinic, reader, is_hidd
         expect(page.locator("#state")).to_contain_text("The training finished")
         expect(page.locator("#advice")).to_contain_text("fedtrain export")
         expect(page.locator("#live-notice")).to_contain_text("has ended")
+        expect(page.locator("#live-notice")).to_contain_text(f"fedtrain ui {clinic.folder}/")
         page.wait_for_timeout(2500)  # long enough for another refresh
         expect(page.locator("#live-outage")).to_be_empty()

@@ -9,6 +9,7 @@ from fedoperator.api.training import Training, TrainingSpec
 from fedoperator.common.formatting import join_names
 from fedoperator.report.html import markup, widgets
 from fedoperator.report.html.markup import Cell, Code, Raw, element
+from fedoperator.report.text import origin
 from fedoperator.verdicts import guarantee, memorization
 from fedtrain.contract import (
     GUARANTEE_VERSION,
@@ -97,8 +98,8 @@ def _describe_earlier(training: Training) -> Cell:
     if earlier is None or training.spec.budget is None:
         return None
     return (
-        f"The model continues from {earlier.name}, whose own budget was {earlier.privacy}. The "
-        "model card lists any before that."
+        f"The model continues from {origin.name_earlier(earlier)}, whose own budget was "
+        f"{earlier.privacy}. The model card lists any before that."
     )
 
 

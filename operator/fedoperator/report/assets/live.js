@@ -93,7 +93,7 @@
     const [response, text] = await send(location.pathname, { headers: { "If-None-Match": version } });
     if (mine !== turn) return;
     ends = response.headers.get("Fedtrain-Ends");
-    if (ends === "now") announce("The command has ended, so this page stays as it is. For a live one, run fedtrain ui --out FOLDER.", false);
+    if (ends === "now") announce(`The command has ended, so this page stays as it is. For a live one, run: ${document.body.dataset.command}`, false);
     // A large page takes a while to render, so it is refreshed less often.
     timer = setTimeout(refresh, Math.min(15 * INTERVAL, Math.max(INTERVAL, 3 * (performance.now() - started))));
     const problem = response.ok || response.status === 304 ? "" : `This page is out of date: ${text}`;

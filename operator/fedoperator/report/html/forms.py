@@ -17,6 +17,7 @@ class Live:
     Args:
         root: The path that all URLs begin with, which holds the token and ends with a slash.
         links: The title and URL of each page for the navigation.
+        command: What serves the page again after its server has ended.
         problems: Why a trial has ended without a report, by the name of its consent.
         suspended: Whether a training is asked to be suspended, where its spec does not tell.
         is_opening: Whether a reader waits for the page, which then refreshes itself.
@@ -24,6 +25,7 @@ class Live:
 
     root: str
     links: Sequence[tuple[str, str]] = ()
+    command: str = ""
     problems: Mapping[str, str] = field(default_factory=dict)
     suspended: Mapping[str, bool] = field(default_factory=dict)
     is_opening: bool = False

@@ -15,6 +15,7 @@ from fedoperator.report.pages import participants, plots, sections, settings, si
 from fedoperator.report.text import activity
 from fedoperator.report.text.closing_advice import Commands
 from fedoperator.report.text.sites_table import SiteView
+from fedoperator.report.text.variant import Variant
 from fedoperator.rounds.status import outlook
 from fedoperator.verdicts import by_label, next_steps
 
@@ -33,6 +34,7 @@ def render(
     is_active: bool = True,
     sites_error: str = "",
     commands: Commands | None = None,
+    variant: Variant = Variant(),  # noqa: B008 (it is frozen)
     now: datetime | None = None,
 ) -> str:
     """Render the report from the training's FederatedRounds, given in any order.
@@ -69,9 +71,11 @@ def render(
         element("div", id="tip", role="status", hidden=True, data_keep=True),
         markup.embed_json("figures", page_data.to_json(figures) | participants.to_json(figures)),
     ]
+    name = variant.name(training.name)
+    header = widgets.heading(name, badge, " ", state.describe_progress(training))
     page = shell.Page(
-        title=f"{training.name} - fedtrain report",
-        header=widgets.heading(training.name, badge, " ", state.describe_progress(training)),
+        title=f"{name} - fedtrain report",
+        header=markup.join([header, settings.render_overrides(training, variant)]),
         body=markup.join(body, "\n"),
         footer=f"{training.namespace}/{training.name}, uid {training.uid}, "
         f"generation {training.generation}.",
@@ -134,3 +138,4 @@ def _list_details(figures: ReportData) -> Iterator[tuple[str, str, Raw]]:
         yield "round", "One round in detail", plots.ROUND
         yield "lineage", "Lineage and digests", sections.render_lineage(figures)
     yield "settings", "Model and settings", settings.render(figures)
+    yield "spec", "The whole spec", settings.render_spec(figures.training)

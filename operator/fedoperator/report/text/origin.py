@@ -1,15 +1,18 @@
 """Names the model that a training starts from."""
 
+import os
+
+from fedoperator.api.status import EarlierTraining
 from fedoperator.api.training import Training
+from fedoperator.report.text.variant import Variant
 
 
 def describe(training: Training) -> str:
     """`the base model org/name`, or wherever else the initial weights come from."""
     model, base = training.spec.model, name_base(training)
     if (earlier := training.status.earlier) is not None:
-        start = (
-            f"{model.earlier_title} of the training {earlier.name} (round {earlier.model.round})"
-        )
+        name = name_earlier(earlier)
+        start = f"{model.earlier_title} of the training {name} (round {earlier.model.round})"
     elif model.earlier is not None:
         start = f"{model.earlier_title} of the training {model.earlier}"
     elif model.claim_name is not None:
@@ -17,6 +20,11 @@ def describe(training: Training) -> str:
     else:
         return f"the base model {base}" if base else "the model that the script builds"
     return f"{start}, on the base model {base}" if base else start
+
+
+def name_earlier(earlier: EarlierTraining) -> str:
+    """The variants of a training have the same name, so this adds the name of its folder."""
+    return Variant(folder=os.path.basename(earlier.folder or "")).name(earlier.name)
 
 
 def name_base(training: Training) -> str:

@@ -138,7 +138,12 @@ class Server:
         def build() -> tuple[bytes, str]:
             pages = self._target.list_pages()
             links = [(title, self._root + path) for title, path in pages if path != here]
-            live = Live(root=self._root, links=links, is_opening=_is_navigation(request))
+            live = Live(
+                root=self._root,
+                links=links,
+                command=self._target.command,
+                is_opening=_is_navigation(request),
+            )
             # JSON text can contain lone surrogates, which UTF-8 cannot encode.
             body = render(live).encode("utf-8", "replace")
             return body, f'"{hashlib.sha256(body).hexdigest()}"'

@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import shlex
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -21,8 +22,10 @@ from fedoperator.runtime.run_directory import RunDir
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """What the server shows. A namespace has both parts, because it may get either at any time."""
+    """What the server shows. A namespace has both parts, because it may get either at any time.
+    `command` serves it again."""
 
+    command: str = ""
     site: Actions | None = None
     trainings: Trainings | None = None
     server: KubeClient | None = None
@@ -48,26 +51,30 @@ def resolve(options: argparse.Namespace) -> Target:
     if options.out is None:
         remedy = "set KUBECONFIG, or pass the directory of an agent or a local run as --out"
         server = KubeClient(options.namespace, options.kubeconfig, options.context, remedy=remedy)
-        server.retry_timeout = 0.0  # the page shows the error, and asks again by itself
         site = Actions(ClusterSite(server), reader.ClusterReader(server))
-        trainings = Trainings(server, hints.format_cluster_flags(options))
-        target = Target(site=site, trainings=trainings, server=server)
+        flags = hints.format_cluster_flags(options)
+        trainings = Trainings(server, flags)
+        target = Target(
+            command=f"fedtrain ui{flags}", site=site, trainings=trainings, server=server
+        )
         target.list_pages()  # a cluster that cannot be reached is an error of the command
+        server.retry_timeout = 0.0  # the page shows the error, and asks again by itself
         return target
     if options.namespace is not None:
         raise UsageError("--out is for a directory and -n for a cluster; leave out one of them")
     root = options.out.resolve()
+    command = f"fedtrain ui {shlex.quote(str(root))}"
     # A run that waits for invited sites has their keys, but no training yet.
     if training_reader.is_run_dir(str(root)) or os.path.isfile(root / KEYS_FILE):
         source = training_reader.LocalSource(RunDir(root), str(options.out))
-        return Target(trainings=Trainings(source))
+        return Target(command=command, trainings=Trainings(source))
     if folder_kinds.is_copy(root):
         raise UsageError(
             f"--out {options.out} is only a copy, so its buttons would not reach the site; pass "
             "the site's namespace as -n, or read the copy with `fedtrain report`"
         )
     if folder_kinds.is_agent_folder(root):
-        return Target(site=Actions(FolderSite(root), reader.FolderReader(root)))
+        return Target(command=command, site=Actions(FolderSite(root), reader.FolderReader(root)))
     raise UsageError(
         f"--out {options.out} is not the directory of `fedtrain site run` or `fedtrain run`; "
         "start one of them first"

@@ -1,10 +1,9 @@
 """The coordinator's pages and buttons. Methods block, and raise UsageError."""
 
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
 
+from fedoperator.cli import training_page
 from fedoperator.client import site_reader, suspension
-from fedoperator.client.export_command import build_commands
 from fedoperator.client.kube import KubeClient
 from fedoperator.client.training_reader import (
     ClusterSource,
@@ -15,7 +14,7 @@ from fedoperator.client.training_reader import (
 )
 from fedoperator.common.errors import UsageError
 from fedoperator.report.html.forms import Live
-from fedoperator.report.pages import joining_page, page, training_list
+from fedoperator.report.pages import joining_page, training_list
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,20 +46,10 @@ class Trainings:
         source = self._find(name)
         training = source.get_training()
         self._sources[name] = source  # it remembers the rounds that have finished
-        sites, sites_error = site_reader.view_training(source, training)
         live = replace(live, suspended={name: suspension.is_suspended(source, training)})
-        rounds, is_active = source.list_rounds(training), source.is_active
         given = str(source.folder.root) if isinstance(source, LocalSource) else name
-        return page.render(
-            training,
-            rounds,
-            sites,
-            live=live,
-            is_active=is_active,
-            sites_error=sites_error,
-            commands=build_commands(training, given, self.flags),
-            now=datetime.now(UTC),
-        )
+        text, _ = training_page.render(source, training, given, self.flags, live)
+        return text
 
     def set_suspended(self, name: str, suspend: bool) -> str:
         return "\n".join(suspension.set_suspended(self._find(name), suspend))
