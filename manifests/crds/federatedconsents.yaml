@@ -530,6 +530,14 @@ spec:
                       maxLength: 256
                       minLength: 1
                       type: string
+                  file:
+                    maxLength: 255
+                    pattern: ^[^/]+$
+                    title: name of a file
+                    type: string
+                    description: The one file in your data folder that a recipe reads, in place of
+                      the training's patterns. If the training needs test records, some are held out.
+                      While it is set, no other command runs.
                   encoding:
                     enum:
                     - utf-8
@@ -1530,6 +1538,14 @@ spec:
                           maxLength: 256
                           minLength: 1
                           type: string
+                      file:
+                        maxLength: 255
+                        pattern: ^[^/]+$
+                        title: name of a file
+                        type: string
+                        description: The one file in your data folder that a recipe reads, in place
+                          of the training's patterns. If the training needs test records, some are
+                          held out. While it is set, no other command runs.
                       encoding:
                         enum:
                         - utf-8
@@ -2322,6 +2338,9 @@ spec:
                   canSetEncoding:
                     type: boolean
                     description: Whether the agent follows spec.give.encoding.
+                  canSetFile:
+                    type: boolean
+                    description: Whether the agent follows spec.give.file.
                   canKeepRequest:
                     type: boolean
                     description: Whether the agent follows spec.shown and spec.acceptedRoster.

@@ -538,6 +538,14 @@ spec:
                       maxLength: 256
                       minLength: 1
                       type: string
+                  file:
+                    maxLength: 255
+                    pattern: ^[^/]+$
+                    title: name of a file
+                    type: string
+                    description: The one file in your data folder that a recipe reads, in place of
+                      the training's patterns. If the training needs test records, some are held out.
+                      While it is set, no other command runs.
                   encoding:
                     enum:
                     - utf-8
@@ -1538,6 +1546,14 @@ spec:
                           maxLength: 256
                           minLength: 1
                           type: string
+                      file:
+                        maxLength: 255
+                        pattern: ^[^/]+$
+                        title: name of a file
+                        type: string
+                        description: The one file in your data folder that a recipe reads, in place
+                          of the training's patterns. If the training needs test records, some are
+                          held out. While it is set, no other command runs.
                       encoding:
                         enum:
                         - utf-8
@@ -2330,6 +2346,9 @@ spec:
                   canSetEncoding:
                     type: boolean
                     description: Whether the agent follows spec.give.encoding.
+                  canSetFile:
+                    type: boolean
+                    description: Whether the agent follows spec.give.file.
                   canKeepRequest:
                     type: boolean
                     description: Whether the agent follows spec.shown and spec.acceptedRoster.

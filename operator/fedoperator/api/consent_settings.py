@@ -152,6 +152,12 @@ class SiteSettings(Model):
     """Maps words in your data to the labels of a recipe, in addition to the training's labelMap,
     over which it takes precedence. While this is set, no other command starts."""
 
+    file: (
+        Annotated[str, Field(pattern="^[^/]+$", max_length=255, title="name of a file")] | None
+    ) = None
+    """The one file in your data folder that a recipe reads, in place of the training's patterns. If
+    the training needs test records, some are held out. While it is set, no other command runs."""
+
     encoding: Encoding | None = None
     """Encoding of your text files for a recipe, such as gb18030. It replaces the training's. While
     this is set, no other command starts."""

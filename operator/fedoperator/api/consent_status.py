@@ -132,6 +132,9 @@ class RequestContext(StatusModel):
     can_set_encoding: bool | None = None
     """Whether the agent follows spec.give.encoding."""
 
+    can_set_file: bool | None = None
+    """Whether the agent follows spec.give.file."""
+
     can_keep_request: bool | None = None
     """Whether the agent follows spec.shown and spec.acceptedRoster."""
 

@@ -4,6 +4,7 @@ A command is a `RecipeCommand` only if each of its words is understood here, bec
 certain that no other word undoes an owner's answer.
 """
 
+import glob
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Self
@@ -28,7 +29,9 @@ from fedtrain.contract import (
 
 _PROGRAMS = ("torchrun", "python", "python3")
 _ONE_RECORD = "--one-record-per-patient"
-_OPTIONS = ("--files", "--test-files", "--hold-out", "--column")
+_FILES, _TEST_FILES, _HOLD_OUT = _FILE_OPTIONS = ("--files", "--test-files", "--hold-out")
+_OPTIONS = (*_FILE_OPTIONS, "--column")
+_USUAL_HOLD_OUT = "0.2"
 _FLAGS = (_ONE_RECORD, EVALUATE_ONLY, "--lora")
 _PERSON = "patient="
 
@@ -180,6 +183,15 @@ class RecipeCommand:
         added = (("--column", f"{role}={name}") for role, name in own)
         return replace(self, options=(*kept, *added))
 
+    def with_file(self, name: str) -> Self:
+        """The command that takes all records from one file, and holds out any test records."""
+        kept = (one for one in self.options if one[0] not in _FILE_OPTIONS)
+        own = [(_FILES if self.list_values(_FILES) else _TEST_FILES, glob.escape(name))]
+        shares = self.list_values(_HOLD_OUT)
+        if self.list_values(_FILES) and (shares or self.list_values(_TEST_FILES)):
+            own.append((_HOLD_OUT, shares[-1] if shares else _USUAL_HOLD_OUT))
+        return replace(self, options=(*kept, *own))
+
     def with_placeholders(self, names: Mapping[str, str]) -> Self:
         """The command with other names in its templates, whose fixed words stay."""
         words = _TEMPLATES.write(rename_placeholders(self.read_templates(), names))
@@ -204,6 +216,8 @@ class RecipeCommand:
         if give.encoding is not None:
             kept = (one for one in command.options if one[0] != _ENCODING)
             command = replace(command, options=(*kept, (_ENCODING, give.encoding)))
+        if give.file is not None:
+            command = command.with_file(give.file)
         if give.placeholders:
             command = command.with_placeholders(self.select_placeholders(give))
         command = command if give.columns is None else command.with_columns(give.columns)

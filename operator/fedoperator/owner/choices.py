@@ -1,9 +1,10 @@
 """What an owner adds to a request, with the flags of a command or in a form of the web page."""
 
+import contextlib
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime, time
 from pathlib import Path
 
 from fedoperator.api.adapters import BaseCopy
@@ -30,6 +31,7 @@ class Choices:
     one_record_per_person: bool = False
     columns: Sequence[str] = ()
     labels: Sequence[str] = ()
+    file: str | None = None
     encoding: str | None = None
     reset_mapping: bool = False
     live_loss: bool | None = None
@@ -48,10 +50,12 @@ def apply(
     elif choices.one_record_per_person:
         spec = person.with_answer(consent, spec, Person(one_record_each=True))
     if choices.reset_mapping:
-        give = spec.give.replace(columns=None, placeholders=None, label_map=None, encoding=None)
-        spec = spec.replace(give=give)
+        mapped = ("columns", "placeholders", "label_map", "file", "encoding")
+        spec = spec.replace(give=spec.give.replace(**dict.fromkeys(mapped)))
     if choices.columns or choices.labels:
         spec = mapping.with_mapping(consent, spec, choices.columns, choices.labels)
+    if choices.file is not None:
+        spec = mapping.with_file(consent, spec, choices.file)
     if choices.encoding is not None:
         spec = mapping.with_encoding(consent, spec, choices.encoding)
     if choices.live_loss is not None:
@@ -62,11 +66,13 @@ def apply(
 
 
 def parse_expiry(text: str) -> datetime:
-    """A date in the future, in UTC unless it names a zone. Raises UsageError."""
+    """A future time or the end of a day, in UTC unless it names a zone. Raises UsageError."""
     try:
         given = datetime.fromisoformat(text)
     except ValueError as error:
         raise UsageError(f"{text!r} is not a date like 2027-06-30") from error
+    with contextlib.suppress(ValueError):  # it names a time too
+        given = datetime.combine(date.fromisoformat(text), time(23, 59, 59))
     given = given if given.tzinfo else given.replace(tzinfo=UTC)
     if given <= datetime.now(UTC):
         raise UsageError(f"{text!r} is in the past")

@@ -1,5 +1,7 @@
 """What `fedtrain describe` shows at a site: the agent, and each training that has asked for it."""
 
+import contextlib
+import os
 import shlex
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -15,9 +17,12 @@ from fedoperator.common.formatting import pluralize
 from fedoperator.owner.page.running import LACKS, describe_absence
 from fedoperator.owner.site import Site, Snapshot
 from fedoperator.report.text import closing_advice
+from fedoperator.rounds.observed import AttemptKey
 from fedoperator.rounds.status.activity_text import format_progress
 from fedoperator.runtime import status_file
 from fedoperator.runtime.run_directory import RunDir
+from fedoperator.sites.records import join_options
+from fedoperator.sites.records.audit import log, uploads
 from fedoperator.sites.records.consent import (
     blockers,
     changes,
@@ -66,7 +71,7 @@ def to_json(snapshot: Snapshot) -> dict[str, Any]:
 
 
 def _describe_agent(snapshot: Snapshot, folder: RunDir) -> _Fields:
-    state = "running" if folder.is_locked else "not running; `fedtrain site run` starts it"
+    state = "running" if folder.is_locked else f"not running; {advise_start(folder)}"
     yield "Agent", f"{state}, without a connection" if snapshot.is_cut_off else state
     if file_status.exists(folder.root / LOG_FILE):
         yield "Log", str(folder.root / LOG_FILE)
@@ -75,6 +80,14 @@ def _describe_agent(snapshot: Snapshot, folder: RunDir) -> _Fields:
         yield from _describe_gains(path)
     if not snapshot.consents:
         yield "Requests", "none so far"
+
+
+def advise_start(folder: RunDir) -> str:
+    """Only a site that has joined with an invitation remembers its options."""
+    command = f"`fedtrain site run --out {shlex.quote(str(folder.root))}`"
+    if not os.path.exists(folder.root / join_options.FILE):
+        command += " with the gateway's URL, --name and --scripts as before"
+    return f"to start it, run {command}"
 
 
 def _describe_gains(path: Path) -> _Fields:
@@ -222,14 +235,32 @@ def _describe_ledger(site: Site, consent: Consent) -> str:
 
 
 def list_failures(site: Site, consent: Consent) -> Iterator[str]:
-    """The failed tasks on a machine that the coordinator still lists."""
+    """The failed tasks on a machine that the coordinator still lists and the site is not past."""
     if site.folder is None or consent.status.asked is None:
         return
     for path in sorted(site.folder.children.glob(f"{consent.status.asked.training}.*")):
         task = status_file.read(path.name, site.folder)
-        if task and task.problem and task.key.participant == consent.name.partition(".")[2]:
+        if not (task and task.problem and task.key.participant == consent.name.partition(".")[2]):
+            continue
+        if not _is_overcome(site.folder.root, consent.status.asked.training, task.key):
             what = f"{task.key.role} in round {task.key.round}, attempt {task.key.attempt}"
             yield f"{what}: {task.problem.reason}: {task.problem.message}"
+
+
+def _is_overcome(root: Path, uid: str, failed: AttemptKey) -> bool:
+    """Whether a later task of the same kind has a result, or any task that cannot have overlapped
+    with the failed one, because an evaluation may never be repeated."""
+    wanted = {"event": uploads.EVENT, "uid": uid, "participant": failed.participant}
+    with contextlib.suppress(OSError):  # then the failure is still shown
+        for _, entry in log.read_backwards(root):
+            if not wanted.items() <= entry.items():
+                continue
+            number, attempt = (uploads.read_count(entry, name) for name in ("round", "attempt"))
+            if number > failed.round + 1:
+                return True
+            if entry.get("role") == failed.role.capitalize():
+                return (number, attempt) > (failed.round, failed.attempt)
+    return False
 
 
 def _describe_changes(site: Site, consent: Consent) -> Iterator[tuple[str, str]]:

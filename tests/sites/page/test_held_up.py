@@ -24,11 +24,11 @@ def test_a_data_folder_that_is_gone_waits_for_the_owner(agent: Agent, reader, ca
     second = coordinator.offer("north", model, number=2, command=RECIPE)
     with serving(f"--out={agent.out}") as ui, reader.reading(ui.link) as page:
         card, tile = by_id(page, "running-digits.north"), page.locator(".tiles a").first
-        expect(page.locator("#waiting")).to_contain_text("cannot check the data files")
+        expect(page.locator("#waiting")).to_contain_text("is gone")
         expect(tile).to_contain_text("1 problem")
         expect(card.locator("h3")).to_contain_text("Held up")
         assert main(["describe", str(agent.out)]) == 0
-        assert "cannot check the data files" in capsys.readouterr().out
+        assert "is gone" in capsys.readouterr().out
         assert str(data) not in coordinator.progress(second).message
         card.get_by_text("Change settings", exact=True).click()
         type_into(card.get_by_label("Data folder"), f"{moved}-typo")

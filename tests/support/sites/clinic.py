@@ -104,6 +104,10 @@ class Clinic:
 
         until(is_logged, 90)
 
+    def await_output(self, text: str) -> None:
+        """Wait until the agent or a run has printed `text`."""
+        until(lambda: text in (self.folder / "said").read_text(), 90)
+
     def _start(self, *words: str) -> subprocess.Popen[bytes]:
         with (self.folder / "said").open("a") as output:
             process = subprocess.Popen(

@@ -19,10 +19,10 @@ def find_mistake(found: DataFiles | None) -> FieldError | None:
     """Why the recipe would certainly fail on these files."""
     if found is not None and found.unmatched:
         names = data_files.describe_patterns(found.unmatched)
-        remedy = (
-            "rename your files (capitals matter), or split your table, or choose another folder"
-        )
-        return FieldError("data", f"this folder lacks {names}; {remedy}")
+        if found.others:
+            remedy = "name the one file with all your records, or choose another folder"
+            return FieldError("file", f"this folder lacks {names}; {remedy}")
+        return FieldError("data", f"this folder lacks {names}; choose another folder")
     if found is not None and found.unusable:
         return FieldError("data", found.unusable)
     if found is None or not found.mistake:
@@ -51,7 +51,8 @@ def find_repeats(found: DataFiles | None, spec: ConsentSpec) -> FieldError | Non
     command, person = RecipeCommand.parse(spec.allow), spec.give.person
     if found is None or command is None or person is None or not person.one_record_each:
         return None
-    for pattern in (one for one in command.list_values("--files") if one.endswith(".*")):
+    patterns = command.with_answers(spec.give).list_values("--files")
+    for pattern in (one for one in patterns if one.endswith(".*")):
         names = fnmatch.filter(found.files, pattern)
         if len(names) > 1 and any(name.rpartition(".")[0] == pattern[:-2] for name in names):
             why = "are all read, so if one is a copy, its people would count twice"
@@ -74,6 +75,8 @@ def add_menus(
             yield replace(field, hint=escape.line(_describe(found)))
         elif field.kind == "text" and (field.name == "person" or field.name.startswith(COLUMN)):
             yield _add_menu(field, command, found)
+        elif field.name == "file" and found is not None and found.others:
+            yield replace(field, choices=found.others, is_folded=False)
         elif causes.get(field.name):
             yield replace(field, is_folded=False)
         else:

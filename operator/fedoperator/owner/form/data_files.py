@@ -30,10 +30,11 @@ _MAX_FOLDERS, _MAX_ENTRIES, _MAX_SUGGESTIONS = 200, 500, 5
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DataFiles:
     """The result of `fedtrain.recipes.splitting.headers.inspect`, and why the records are
-    `unusable`. Both may quote a record."""
+    `unusable`. Both may quote a record. `others` are the folder's files, if a pattern has none."""
 
     files: Sequence[str] = ()
     unmatched: Sequence[str] = ()
+    others: Sequence[str] = ()
     columns: Sequence[str] = ()
     is_table: bool = False
     mistake: str = ""
@@ -86,9 +87,12 @@ def inspect(consent: Consent, spec: ConsentSpec, *, is_preview: bool = False) ->
         "has_images": "images" in command.roles,
     }
     stamps = tuple((path, read_stamp(path)) for path in _list_entries(folder))
-    if not is_preview:
-        return _read(json.dumps(request))
-    return _preview(json.dumps(request), new_data.build_request(consent, spec, "form"), stamps)
+    if is_preview:
+        found = _preview(json.dumps(request), new_data.build_request(consent, spec, "form"), stamps)
+    else:
+        found = _read(json.dumps(request))
+    others = [path.name for path, _ in stamps if found.unmatched and os.path.isfile(path)]
+    return replace(found, others=others[:_MAX_SUGGESTIONS])
 
 
 def suggest_folders(

@@ -21,7 +21,7 @@ _LEDE = (
 )
 _STOPPED = (
     "Your site's agent, the program that takes part in trainings, is not running. Nothing runs or "
-    "leaves, and no new request arrives."
+    "leaves, and no new request arrives"
 )
 _CUT_OFF = (
     "Your site has no connection to the coordinator, and keeps trying. Meanwhile, no request, "
@@ -40,7 +40,9 @@ def render(site: SitePage, live: Live | None = None) -> str:
     }
     notices = [widgets.notice(widgets.prose(gap), tone="warn") for gap in site.gaps]
     if site.is_stopped and (live or site.waiting or site.running):
-        notices.insert(0, widgets.notice(_STOPPED, tone="plain"))
+        notices.insert(
+            0, widgets.notice(widgets.prose(f"{_STOPPED}; {site.restart}."), tone="plain")
+        )
     if site.is_cut_off:  # as is usual once a `fedtrain run` has ended
         tone: Tone = "warn" if site.waiting or site.running else "plain"
         notices.insert(0, widgets.notice(_CUT_OFF, tone=tone))

@@ -22,7 +22,7 @@ _MEANING = (
 )
 _INTERVAL = "The true difference is probably in that interval; if it includes 0, there may be none."
 _UNKNOWN = "Gain unknown"
-_FOR_TABLE = "For a table, replace the dash and the rest with its file and --out predictions.xlsx."
+_FOR_TABLE = "Or add its predictions to a table of yours, here table.xlsx:"
 
 
 def render(site: SitePage) -> Raw:
@@ -73,7 +73,7 @@ def _render_outcome(outcome: Outcome) -> Raw:
         name: describe_gain(scores, outcome.criterion) for name, scores in outcome.scores.items()
     }
     tones = {finding.tone for finding in findings.values()}
-    compared = any(scores.alone or scores.together for scores in outcome.scores.values())
+    compared = any(scores.alone for scores in outcome.scores.values())
     return widgets.card(
         join([title, widgets.badge(f"Finished after {pluralize(outcome.round, 'round')}")]),
         outcome.subject and paragraph(outcome.subject),
@@ -90,7 +90,9 @@ def _render_outcome(outcome: Outcome) -> Raw:
 def _render_scores(outcome: Outcome, participant: str, finding: Finding) -> Raw:
     scores = outcome.scores[participant]
     titles = {"initial": "Before training#"} if scores.initial else {}
-    titles |= {"alone": "Alone#", "together": "Shared#"}
+    if scores.alone:
+        titles["alone"] = "Alone#"
+    titles["together"] = "Shared#"
     if scores.adapted:
         titles["adapted"] = "Fine-tuned#"
     advice = model_choice.advise(participant, scores, outcome.criterion)
@@ -123,19 +125,25 @@ def _render_repeats(outcome: Outcome, participant: str) -> Raw | None:
 
 
 def _name_verdict(scores: Measured, metric: str, own: Criterion | None) -> str:
+    found = gain.judge(scores, own)
     if scores.is_recipe:  # Only the deciding score has a sound test.
-        found = gain.judge(scores, own) or gain.compare_by_deciding(scores, "initial", own)
-        return gain_text.name_verdict(found) if found and found.criterion.metric == metric else ""
-    found = gain.judge_metric(scores, metric, own)
-    return gain_text.name_verdict(found) if found else "unknown"
+        found = found or gain.compare_by_deciding(scores, "initial", own)
+    elif found is None or found.criterion.metric != metric:
+        found = gain.judge_metric(scores, metric, own)
+        if found is None and scores.alone:
+            return "unknown"
+    return gain_text.name_verdict(found) if found and found.criterion.metric == metric else ""
 
 
 def _render_command(outcome: Outcome) -> Raw:
     if not outcome.command:
         return paragraph(closing_advice.HAS_LOST)
     objections = gain_text.list_objections(gain.judge_all(outcome.scores, outcome.criterion))
-    hint = f"Run this in a terminal. {_FOR_TABLE if outcome.is_recipe else ''}"
-    return join([*map(paragraph, [*objections, hint]), widgets.code_block(outcome.command)])
+    parts = [*map(paragraph, [*objections, "Run this in a terminal:"])]
+    parts.append(widgets.code_block(outcome.command))
+    if outcome.table_command:
+        parts += [paragraph(_FOR_TABLE), widgets.code_block(outcome.table_command)]
+    return join(parts)
 
 
 def _render_model(outcome: Outcome) -> Raw:

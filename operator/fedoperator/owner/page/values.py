@@ -207,7 +207,7 @@ class Outcome:
         folder: Where the model is, or nothing if the site does not have it.
         fetch: The command that copies it from a cluster.
         command: The one that uses it, unless it has lost.
-        is_recipe: Whether a recipe has trained it, so that the command predicts.
+        table_command: For a recipe's model, the one that uses it on a table.
         code: The lines of Python that load it.
         adapted: Where the fine-tuned models are.
         caveats: What is wrong with the model, as far as a site may know.
@@ -226,7 +226,7 @@ class Outcome:
     folder: str = ""
     fetch: str = ""
     command: str = ""
-    is_recipe: bool = False
+    table_command: str = ""
     code: str = ""
     adapted: Sequence[str] = ()
     caveats: Sequence[str] = ()
@@ -298,6 +298,7 @@ class SitePage:
     Args:
         place: The agent's folder or namespace, in words.
         is_stopped: Whether the agent is known not to run.
+        restart: How to start it then.
         is_cut_off: Whether it runs, but has no connection to the coordinator.
         is_new: Whether the site has never had a request.
         gaps: What cannot be read, and why.
@@ -309,6 +310,7 @@ class SitePage:
     place: str
     now: datetime
     is_stopped: bool = False
+    restart: str = ""
     is_cut_off: bool = False
     is_new: bool = False
     gaps: Sequence[str] = ()

@@ -1,5 +1,6 @@
 """Reads the trainings that have ended at a site, and the models that they have left."""
 
+import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -58,6 +59,7 @@ def _read_result(root: Path, path: Path, namespace: str | None) -> Outcome:
         problem = f"The description of the model in {locate(path)} cannot be read."
         return Outcome(name=escape.line(path.name), uid=path.name[-8:], scores={}, problem=problem)
     goal = result.criterion
+    table = f"fedtrain predict {shlex.quote(str(folder))} table.xlsx --out predictions.xlsx"
     return Outcome(
         name=escape.line(result.origin.name),
         uid=escape.line(result.uid),
@@ -69,7 +71,7 @@ def _read_result(root: Path, path: Path, namespace: str | None) -> Outcome:
         folder=locate(path),
         fetch="" if namespace is None else f"fedtrain site log -n {namespace} --copy {_COPY}",
         command=escape.line(suggest_use(folder, result)),
-        is_recipe=result.recipe is not None,
+        table_command="" if result.recipe is None else escape.line(table),
         code=code or "",
         adapted=[locate(one) for one in adapted.list_folders(path)],
     )

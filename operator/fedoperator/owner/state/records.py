@@ -142,6 +142,7 @@ def _describe_consents(describer: Describer, history: Mapping[str, Entry]) -> Si
         place=escape.line(place),
         now=datetime.now(UTC),
         is_stopped=site.is_stopped,
+        restart=escape.line(summary.advise_start(site.folder)) if site.folder else "",
         is_cut_off=snapshot.is_cut_off,
         is_new=not (has_request or snapshot.errors or history),
         waiting=waiting,

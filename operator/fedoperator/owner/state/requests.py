@@ -301,6 +301,9 @@ def _has_tried(entry: Entry, allow: Permissions) -> bool:
     if isinstance(tried, list) and tried != command:
         was = RecipeCommand.parse(allow.replace(command=list(map(str, tried)), args=[]))
         now = RecipeCommand.parse(allow)
+        give = entry["give"] if isinstance(entry.get("give"), dict) else {}
+        if now is not None and "file" in give:
+            now = now.with_file(str(give["file"]))
         if was is None or now is None or was.without_answers() != now.without_answers():
             return False
     return is_same and has_scripts

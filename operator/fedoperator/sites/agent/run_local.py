@@ -71,7 +71,8 @@ def run(options: SiteOptions) -> int:
     with contextlib.suppress(OSError):  # `lock` reports a folder that cannot be created
         # Logs quote data, so only this user may read a new folder.
         folder.root.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with folder.lock("fedtrain site run"), contextlib.ExitStack() as cleanup:
+    # The page's server outlasts the lock, so that its last page says that the agent has stopped.
+    with contextlib.ExitStack() as cleanup, folder.lock("fedtrain site run"):
         if folder.read_training() is not None:
             raise UsageError(f"--out {folder.root} belongs to `fedtrain run`; use another folder")
         terminal, is_invited = Terminal(folder.root), options.identity is None

@@ -8,9 +8,10 @@ from fedoperator.api.consent_status import SiteActivity
 from fedoperator.common.formatting import truncate
 from fedoperator.protocol.listing import OfferedTask
 from fedoperator.protocol.offers import Progress
-from fedoperator.rounds.observed import SITE_AWAY
+from fedoperator.rounds.observed import SITE_AWAY, Problem
 from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.steps import UPLOADED
+from fedoperator.sites.agent.unsent import data_files
 from fedoperator.sites.records.activity_file import WHOLE_SITE
 from fedoperator.sites.records.consent.coverage import consent_name
 from fedoperator.verdicts import attendance
@@ -49,6 +50,9 @@ def describe(agent: Agent, now: datetime) -> Iterator[tuple[str, SiteActivity]]:
         uid = consent.spec.allow.training
         shown = SiteActivity(updated_at=now, problem=problems.get(name))
         notice = (agent.trainings or {}).get(uid)
+        is_under_way = agent.is_local and notice is not None and not notice.is_finished
+        if is_under_way and (missing := data_files.check_folder(consent)):
+            shown = shown.replace(problem=_describe(missing))
         is_offered = any(offer.task.uid == uid for offer in agent.list_open_offers())
         if agent.is_cut_off:
             shown = shown.replace(lacks="Gateway")
@@ -70,5 +74,9 @@ def find_problems(agent: Agent) -> dict[str, str]:
         if problem is None and workload is not None and not workload.finished:
             problem = workload.problem
         if problem is not None and not reasons.has_trait(problem.reason, reasons.Trait.PASSES):
-            found[consent_name(offer)] = truncate(f"{problem.reason}: {problem.message}", 2000)
+            found[consent_name(offer)] = _describe(problem)
     return found
+
+
+def _describe(problem: Problem) -> str:
+    return truncate(f"{problem.reason}: {problem.message}", 2000)

@@ -5,7 +5,13 @@ from fedoperator.protocol.offers import Offer
 from fedoperator.resources.task_result import SITE_DISK_FAILED, reason_at_site
 from fedoperator.rounds.observed import WorkloadState
 from fedoperator.sites.agent.initial_models import ALREADY_SENT
-from fedoperator.sites.agent.steps import DATA_KEEPS_CHANGING, Action, NextStep, TaskState
+from fedoperator.sites.agent.steps import (
+    DATA_KEEPS_CHANGING,
+    DATA_MISSING,
+    Action,
+    NextStep,
+    TaskState,
+)
 from fedoperator.sites.agent.transport.meter import TransferStatus
 from fedoperator.sites.records.consent import blockers
 from fedoperator.sites.records.consent.coverage import consent_name
@@ -27,6 +33,7 @@ _START_REASONS = (
     "Queued",
     ALREADY_SENT.reason,
     DATA_KEEPS_CHANGING,
+    DATA_MISSING,
 )
 """Reasons for which a task cannot start, and that no other line shows."""
 

@@ -125,6 +125,9 @@ def _check_files(
     if not agent.is_local or task.probe or task.role in (Role.INIT, Role.OPEN):
         return None
     command, folder = RecipeCommand.parse(offer.trainer), data_files.find_folder(consent)
+    if (command or not is_upload) and (missing := data_files.check_folder(consent)):
+        record.scan = None
+        return missing
     if command is None or folder is None:
         return None
     worker = Worker.from_offer(offer)
@@ -135,7 +138,13 @@ def _check_files(
         if is_upload:
             scan = partial(data_files.scan_for_upload, root, offer, folder)
         else:
-            scan = partial(data_files.scan_for_start, root, offer, folder, command)
+            scan = partial(
+                data_files.scan_for_start,
+                root,
+                offer,
+                folder,
+                command.with_answers(consent.spec.give),
+            )
         record.scans_upload = is_upload
         record.scan = agent.client.run_in_thread(scan)
         futures.wait([record.scan], _SCAN_WAIT)

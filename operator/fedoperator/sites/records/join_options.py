@@ -6,7 +6,7 @@ from fedoperator.api.base import StatusModel
 from fedoperator.common.errors import UsageError
 from fedtrain.common.atomic import replace_file
 
-_FILE = "options.json"
+FILE = "options.json"
 
 
 class JoinOptions(StatusModel):
@@ -20,7 +20,7 @@ class JoinOptions(StatusModel):
 
 def read(root: Path) -> JoinOptions:
     """The options of the agent in `root`. Raises UsageError and OSError."""
-    path = root / _FILE
+    path = root / FILE
     try:
         return JoinOptions.model_validate_json(path.read_bytes())
     except FileNotFoundError:
@@ -30,4 +30,4 @@ def read(root: Path) -> JoinOptions:
 
 
 def write(root: Path, options: JoinOptions) -> None:
-    replace_file(root / _FILE, options.model_dump_json(), durable=True)
+    replace_file(root / FILE, options.model_dump_json(), durable=True)

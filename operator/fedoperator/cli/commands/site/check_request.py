@@ -110,7 +110,8 @@ def _format_report(
             *lines,
             f"The trial of {options.name} has {verb}: {report.reason}: {report.message}",
         ]
-    given = {flag: getattr(options, flag) for flag in ("data", "base", "identity", "encoding")}
+    names = ("data", "base", "identity", "file", "encoding")
+    given = {flag: getattr(options, flag) for flag in names}
     flags = "".join(f" --{flag} {shlex.quote(text)}" for flag, text in given.items() if text)
     if options.person is not None:
         flags += f" --person={shlex.quote(options.person)}"

@@ -60,6 +60,7 @@ class Coordinator:
             can_set_person=True,
             can_set_live_loss=True,
             can_set_encoding=True,
+            can_set_file=True,
             can_keep_request=True,
             can_name_author=True,
             probes=True if task.budget is not None and rounds != 0 else None,

@@ -125,6 +125,8 @@ def _describe_mapping(give: SiteSettings) -> Entry:
     parts += [f"{{{old}}}={new}" for old, new in (give.placeholders or {}).items()]
     if give.label_map:
         parts.append(f"{pluralize(len(give.label_map), 'word')} to labels")
+    if give.file:
+        parts.append(f"file {give.file}")
     if give.encoding:
         parts.append(f"encoding {give.encoding}")
     return {"mapping": "; ".join(parts)} if parts else {}

@@ -1,6 +1,6 @@
 """Puts the owner's answers into a recipe's command: who counts as one person, what their
-columns and labels are called, and their files' encoding. All but the last travel in arguments that
-every version of the recipe knows."""
+columns and labels are called, their file, and its encoding. All but the last travel in arguments
+that every version of the recipe knows."""
 
 from collections.abc import Iterator
 
@@ -17,7 +17,7 @@ from fedoperator.api.trainer import TrainerFields
 # The coordinator gets these messages, so they quote nothing from spec.give.
 NOT_A_RECIPE = (
     "the command does not start fedtrain's recipe in the usual way, so the site cannot set its "
-    "person, columns, labels or encoding; use spec.recipe, or the owner must run "
+    "person, columns, labels, file or encoding; use spec.recipe, or the owner must run "
     "`fedtrain consent` again"
 )
 MAPPING_UNFIT = (
@@ -37,7 +37,7 @@ def find_person(spec: ConsentSpec) -> Person | None:
 def has_answers(give: SiteSettings) -> bool:
     """Whether the owner has said anything that only a recipe can follow."""
     columns = give.columns and give.columns.list_pairs()
-    return bool(give.person or give.label_map or give.encoding or give.placeholders or columns)
+    return any((give.person, give.label_map, give.file, give.encoding, give.placeholders, columns))
 
 
 def apply_answers(trainer: TrainerFields, give: SiteSettings) -> TrainerFields:
@@ -62,7 +62,7 @@ def keep_fitting(request: Permissions | TrainerFields, give: SiteSettings) -> Si
     command = RecipeCommand.parse(request)
     if command is None:
         return give.replace(
-            person=None, columns=None, placeholders=None, label_map=None, encoding=None
+            person=None, columns=None, placeholders=None, label_map=None, file=None, encoding=None
         )
     columns = {} if give.columns is None else give.columns.to_dict()
     known = {role: name for role, name in columns.items() if role in command.roles}

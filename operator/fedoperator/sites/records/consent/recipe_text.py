@@ -47,11 +47,12 @@ def describe_rows(consent: Consent, spec: ConsentSpec, *, on_cluster: bool) -> I
     assert allow is not None
     if (command := RecipeCommand.parse(allow)) is not None:
         is_resident = consent.status.resident is not None
-        yield from _describe_task(command, allow, on_cluster, is_resident=is_resident)
-        if names := command.with_answers(spec.give).list_values(RECIPE_OPTIONS["encoding"].name):
+        own = command.with_answers(spec.give)
+        yield from _describe_task(own, allow, on_cluster, is_resident=is_resident)
+        if names := own.list_values(RECIPE_OPTIONS["encoding"].name):
             yield "Encoding", quote(names[-1]) + (" (yours)" if spec.give.encoding else "")
         yield "Columns", describe_columns(command, spec.give)
-        yield from _describe_templates(command.with_answers(spec.give))
+        yield from _describe_templates(own)
         yield from _describe_labels(command, spec.give)
     elif any("fedtrain.recipes" in word for word in (*allow.command, *allow.args)):
         unusual = "it is started in an unusual way, so only the command says what it reads"
@@ -163,6 +164,8 @@ def _describe_lost_mapping(old: SiteSettings, new: SiteSettings) -> Iterator[Row
     kept = new.label_map or {}
     if entries := {word: to for word, to in (old.label_map or {}).items() if word not in kept}:
         lost.append(_list_entries(entries))
+    if old.file and not new.file:
+        lost.append(f"file {quote(old.file)}")
     if old.encoding and not new.encoding:
         lost.append(f"encoding {old.encoding}")
     if lost:
