@@ -87,7 +87,7 @@ def _render_body(page: Page, live: Live | None, script: Raw) -> Raw:
         element("main", page.body, id="main"),
         element("footer", footer, id="footer"),
         script,
-        data_command=live and live.command,
+        data_command=live.command if live else None,
     )
 
 
