@@ -10,7 +10,8 @@ import sys
 import time
 from typing import Any
 
-MODULE = sys.orig_argv[sys.orig_argv.index("-m") + 1] if "-m" in sys.orig_argv else ""
+WORDS = [word for word in sys.orig_argv if word != "fedtrain.fork_server"]
+MODULE = WORDS[WORDS.index("-m") + 1] if "-m" in WORDS else ""
 
 
 def time_calls(owner: type, method: str) -> None:
@@ -37,7 +38,7 @@ if MODULE == "fedtrain.aggregation":
         return aggregate(*arguments, **options)
 
     engine.aggregate = aggregate_later
-elif MODULE in ("fedtrain.recipes.sft", "fedtrain.recipes.fork_server"):
+elif MODULE == "fedtrain.recipes.sft":
     from fedtrain.participant.round import Round
     from fedtrain.recipes.training.ordinary import OrdinaryLoop
 

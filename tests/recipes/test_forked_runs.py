@@ -23,7 +23,7 @@ import sys
 from fedoperator.cli import main
 from fedoperator.runtime import fork_servers, processes
 
-fork_servers.ForkServers.start_launcher = staticmethod(processes.start)
+fork_servers.ForkServers.start = lambda _, command, marker, offer: processes.start(command, marker)
 sys.exit(main.main(sys.argv[1:]))
 """
 
@@ -58,7 +58,10 @@ def list_forks(federation: Federation) -> list[int]:
     found = []
     for pid in federation.processes:
         with contextlib.suppress(OSError):
-            if b"fedtrain.recipes.fork_server" in Path(f"/proc/{pid}/cmdline").read_bytes():
+            if (
+                b"fedtrain.fork_server\0fedtrain.recipes"
+                in Path(f"/proc/{pid}/cmdline").read_bytes()
+            ):
                 found.append(pid)
     return found
 

@@ -10,7 +10,7 @@ import time
 import pytest
 
 from fedoperator.runtime import processes
-from fedtrain.supervisor.fork_client import is_task_variable
+from fedtrain.supervisor.fork_choice import is_task_variable
 from tests.support.local.probed_forks import ProbedForks
 
 pytestmark = [pytest.mark.processes, pytest.mark.linux, pytest.mark.real_python]

@@ -46,7 +46,6 @@ _MODULES = {
     "fedtrain.aggregation": "numpy",
     "fedtrain.export": "numpy",
     "fedtrain.sealing": "numpy",
-    "fedtrain.recipes.fork_server": "recipes",
     "fedtrain.recipes.prediction": "recipes",
     "fedtrain.recipes.sft": "recipes",
     "fedtrain.recipes.text_classification": "recipes",
@@ -90,6 +89,10 @@ def choose_server(words: list[str], environment: dict[str, str], root: str) -> s
     if f"{root}/trainer" not in paths or not ours.issuperset(paths) or "LD_PRELOAD" in environment:
         return None
     program = drop_options(words)
+    if program[:2] == ["-m", "fedtrain.fork_server"]:  # It needs the imports of its own program.
+        program = program[2:] if program[2].endswith(".py") else ["-m", *program[2:]]
+        if program[:2] == ["-m", "fedtrain.aggregation"]:
+            environment = environment | {"OMP_NUM_THREADS": "1"}  # as it sets itself
     kind = None
     if len(program) > 1 and program[0] == "-m":
         kind = _MODULES.get(program[1])

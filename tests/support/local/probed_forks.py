@@ -1,4 +1,4 @@
-"""Runs small programs in place of the SFT recipe, as forks of a real server or as new processes."""
+"""Runs small programs as the SFT recipe or as scripts, in forks or in new processes."""
 
 import json
 import os
@@ -9,6 +9,7 @@ from typing import Any
 
 from fedoperator.runtime import processes
 from fedoperator.runtime.fork_servers import ForkServers
+from fedtrain.supervisor.fork_client import ForkOffer
 from tests.support.forking.programs import REAL
 from tests.support.local.federation import PATHS
 
@@ -36,9 +37,9 @@ def note_read(self, name, read=os._Environ.__getitem__):
 sys.meta_path.insert(0, Finder())
 variables_read = set()
 gpu_calls = []
-if "fedtrain.recipes.sft" in sys.orig_argv:
+if "fedtrain.recipes.sft" in sys.orig_argv and "-c" not in sys.orig_argv:
     print("a library warns", file=sys.stderr)
-if "fedtrain.recipes.fork_server" in sys.orig_argv:
+if "fedtrain.fork_server" in sys.orig_argv:
     os._Environ.__getitem__ = note_read
     with open("servers", "a") as file:
         print(os.getpid(), file=file)
@@ -50,7 +51,7 @@ import os, sys
 from fedtrain.supervisor.process import ProcessGroup
 
 with ProcessGroup(dict(os.environ)) as group:
-    code = group.run([sys.executable, "-u", "-m", "fedtrain.recipes.sft", "--lora"])
+    code = group.run([sys.executable, *sys.argv[1:]])
     print("exit", code, repr(group.tail()[-30:]))
 """
 
@@ -60,7 +61,7 @@ import json, os, signal, subprocess, sys, time
 def report(**values):
     path = os.environ["FEDTRAIN_PROGRAM"] + ".json"
     with open(path + ".new", "w") as file:
-        json.dump(values | {"is_fork": "fedtrain.recipes.fork_server" in sys.orig_argv}, file)
+        json.dump(values | {"is_fork": "fedtrain.fork_server" in sys.orig_argv}, file)
     os.rename(path + ".new", path)
 """
 
@@ -94,19 +95,34 @@ class ProbedForks:
         self._environment = os.environ | REAL | {"OMP_NUM_THREADS": "1"}
         self._environment["PYTHONPATH"] = os.pathsep.join([PATHS, str(folder)])
 
-    def start(self, code: str, *, forks: bool = True, **variables: str) -> Task:
+    def start(
+        self,
+        code: str,
+        *,
+        forks: bool = True,
+        head: str | None = None,
+        offer: ForkOffer | None = None,
+        **variables: str,
+    ) -> Task:
+        """With a `head`, the code runs as a script that begins with it, and not as the recipe."""
         self._count += 1
         program = self.folder / f"task{self._count}.py"
         program.write_text(_PRELUDE + code)
+        words = ["-u", "-m", "fedtrain.recipes.sft", "--lora"]
+        if head is not None:
+            run = "exec(open(os.environ['FEDTRAIN_PROGRAM']).read())"
+            (self.folder / "train.py").write_text(f"{head}\nimport os\n{run}\n")
+            words = ["train.py", "--flag"]
         command = processes.Command(
-            arguments=[sys.executable, "-c", _LAUNCHER],
+            arguments=[sys.executable, "-c", _LAUNCHER, *words],
             environment=self._environment | {"FEDTRAIN_PROGRAM": str(program)} | variables,
             folder=self.folder,
             log=program.with_suffix(".log"),
         )
         marker = f"{self.marker}/{program.stem}"
-        start = self.servers.start_launcher if forks else processes.start
-        return Task(start(command, marker), program, marker)
+        if not forks:
+            return Task(processes.start(command, marker), program, marker)
+        return Task(self.servers.start(command, marker, offer or ForkOffer()), program, marker)
 
     def list_servers(self) -> list[int]:
         """The pids of all servers that have started."""

@@ -2,8 +2,10 @@
 
 import os
 import sys
+from collections.abc import Callable
 
-if __name__ == "__main__":
+
+def import_main() -> Callable[[], int]:
     # Keep numpy single-threaded, which must be set before it is imported. The aggregator has its
     # own threads, BLAS threads would change the bits of inner products, and forking is only safe
     # with a single thread.
@@ -12,4 +14,9 @@ if __name__ == "__main__":
     os.environ["VECLIB_MAXIMUM_THREADS"] = "1"  # Apple's Accelerate
     from fedtrain.aggregation.entrypoint import main
 
+    return main
+
+
+if __name__ == "__main__":
+    main = import_main()
     sys.exit(main())

@@ -40,27 +40,32 @@ def forbid_hub_kernels() -> None:
 
 
 @contextlib.contextmanager
-def import_quickly(hide: Sequence[str] = UNUSED_FOR_TEXT) -> Iterator[None]:
-    """Import libraries without searching their objects for garbage, then or later.
-
-    It also forbids Hub kernels, which must happen before those imports.
-    """
+def freeze_imports() -> Iterator[None]:
+    """Import libraries without searching their objects for garbage, then or later."""
     global _frozen_imports
-    forbid_hub_kernels()
     gc.disable()
     try:
-        with hide_packages(*hide):
-            yield
+        yield
     finally:
         gc.freeze()
         _frozen_imports = gc.get_freeze_count()
         gc.enable()
+
+
+@contextlib.contextmanager
+def import_quickly(hide: Sequence[str] = UNUSED_FOR_TEXT) -> Iterator[None]:
+    """Like `freeze_imports`, but also hide packages, and forbid Hub kernels before the imports."""
+    forbid_hub_kernels()
+    try:
+        with freeze_imports(), hide_packages(*hide):
+            yield
+    finally:
         # Python never frees frozen objects, which extensions such as Triton report as leaks.
         atexit.register(gc.unfreeze)
 
 
 def has_other_frozen_objects() -> bool:
-    """Whether more objects are frozen than `import_quickly` has frozen, which are libraries'."""
+    """Whether more objects are frozen than `freeze_imports` has frozen, which are libraries'."""
     return gc.get_freeze_count() > _frozen_imports
 
 

@@ -125,8 +125,11 @@ MARKER_ENV = "FEDTRAIN_LOCAL"
 """Without Kubernetes, the mark by which `fedtrain run` or an agent finds a task's processes."""
 
 FORK_SERVERS_ENV = "FEDTRAIN_FORK_SERVERS"
-"""The descriptor of a socket on which `fedtrain.launch` can ask `fedtrain run` to fork a recipe.
-The command does not get this variable."""
+"""How `fedtrain.launch` can ask `fedtrain run` to fork its command, as a `ForkOffer` in JSON. The
+command does not get this variable."""
+
+FORK_DESCRIPTORS = 5
+"""The most that a request for a fork has: its connection, three streams and a launcher's socket."""
 
 FORK_MESSAGE_BYTES = 2**20
 """The most that a message about a fork may have; Linux itself allows only a fifth by default."""

@@ -6,6 +6,7 @@ torchrun's workers cannot outlive it, although they have sessions of their own.
 
 import contextlib
 import ctypes
+import json
 import os
 import shutil
 import signal
@@ -18,9 +19,10 @@ from types import FrameType
 from typing import Any, Self
 
 from fedtrain.contract import FORK_SERVERS_ENV, GRACE_ENV, OUTCOME_ENV, TIME_IS_UP, limit_saving
-from fedtrain.supervisor.fork_client import Fork, request_fork
+from fedtrain.supervisor.fork_client import Fork, ForkOffer
 from fedtrain.supervisor.heartbeat import Beat, read_beats
 from fedtrain.supervisor.outcome import Outcome, read_outcomes, was_published
+lazy from fedtrain.supervisor.fork_choice import plan_fork
 
 TAIL_BYTES = 16 * 1024
 GRACE_SECONDS = 30.0
@@ -97,11 +99,14 @@ class ProcessGroup:
         return code
 
     def _request_fork(self, command: list[str], stderr: int) -> Fork | None:
-        descriptor = self._environment.pop(FORK_SERVERS_ENV, None)
-        if descriptor is None:
+        if FORK_SERVERS_ENV not in self._environment:
             return None
-        with socket.socket(fileno=int(descriptor)) as servers:
-            return request_fork(servers, command, self._environment, stderr, self._signaled.is_set)
+        offer = ForkOffer(**json.loads(self._environment.pop(FORK_SERVERS_ENV)))
+        with socket.socket(fileno=offer.descriptor) as servers:
+            request = plan_fork(command, self._environment, Path.cwd(), offer)
+            if request is None:
+                return None
+            return request.send(servers, (0, 1, stderr), signal.SIGKILL, self._signaled.is_set)
 
     def _spawn(self, command: list[str], stderr: int) -> int:
         return os.posix_spawnp(
