@@ -23,7 +23,10 @@ what GKE Autopilot allows a pod that requests nothing, and Kueue might not admit
 _COPIED_MODELS = 5
 """A resident pod has two global models and an update, and SCAFFOLD's state may double two."""
 
-_HAS_COPIED = f"import os; os.stat('/tmp/{contract.COPIED_FILE}')"
+_HAS_COPIED = (
+    f"import os, sys; os.path.exists('/tmp/{contract.COPIED_FILE}') "
+    "or sys.exit('still copying the model from the hub, which is normal')"
+)
 PROBE: Object = {
     "exec": {"command": ["python", "-I", "-S", "-c", _HAS_COPIED]},
     "periodSeconds": 2,
