@@ -14,7 +14,7 @@ from fedoperator.protocol.joining import Invitation
 from fedoperator.sites.agent import joining
 from fedoperator.sites.agent.consent.context import Coordinator
 from fedoperator.sites.agent.consent.file_store import FileConsentStore
-from fedoperator.sites.records.consent import roster_check
+from fedoperator.sites.records.consent import changes, roster_check
 from fedoperator.sites.records.consent.roster_check import IdentityFolder
 from fedtrain.identity.keys import SecretKey
 from fedtrain.identity.roster import Roster
@@ -65,6 +65,25 @@ def test_the_fingerprint_of_the_others_accepts_a_roster_and_a_change_is_shown(as
     assert why_not_ready(decision)
     added, changed = proposed_roster.review(decision.consent, SITE).changes
     assert ("east" in added, "south" in changed) == (True, True)
+
+
+def test_a_consent_that_comes_before_the_roster_is_not_asked_for_again(ask, tmp_path):
+    assert ask(HONEST).consent.spec.allow
+    said = OwnerPage(tmp_path).read()
+    assert "Allowed, but the roster is not accepted" in said
+    for question in ("Waiting for your answer", "Answer below", "and decide", "your last consent"):
+        assert question not in said
+
+
+def test_the_accepted_roster_says_who_is_new_since_the_last_consent(ask, tmp_path):
+    proposed_roster.accept(ask(HONEST).consent, SITE, HONEST.fingerprint)
+    ask(HONEST, parameters={"another": 1})  # --yes answers again, and now knows the members
+    larger, second = a_roster(OWN, NORTH, SOUTH, SecretKey.generate("east")), "5f0c1d2e-0000"
+    first = FolderSite(tmp_path).read("digits.hospital-a")
+    proposed_roster.accept(ask(larger, uid=second).consent, SITE, larger.fingerprint)
+    found = changes.compare(ask(larger, uid=second).consent, first, None)
+    (text,) = (change.text for change in found.items if change.topic == "Members")
+    assert "east is new, according to the list of members" in text
 
 
 def join(root, *, needs_roster):

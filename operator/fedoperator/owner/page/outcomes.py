@@ -96,7 +96,7 @@ def _render_scores(outcome: Outcome, participant: str, finding: Finding) -> Raw:
     if scores.adapted:
         titles["adapted"] = "Fine-tuned#"
     advice = model_choice.advise(participant, scores, outcome.criterion)
-    headers = ("Score", *titles.values(), "Verdict")
+    headers = ("Score", *titles.values(), "Verdict" if scores.alone else "Compared with before")
     rows: list[list[Cell]] = [
         [row.metric, *map(Exact, row.values), _name_verdict(scores, row.metric, outcome.criterion)]
         for row in comparison.list_rows({participant: scores}, list(titles))

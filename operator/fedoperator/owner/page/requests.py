@@ -57,11 +57,14 @@ def render(site: SitePage, live: Live | None) -> Raw:
 
 def _render_request(site: SitePage, request: Request, live: Live | None) -> Raw:
     name, is_refused = request.form.name, request.is_refused
+    link, heading = "Answer below", "Choose your data, try it, and decide"
+    if request.is_allowed:
+        link, heading = "What is missing", "Your consent is saved, and you can change it here"
     title = [
         terms.name_training(name.partition(".")[0], request.allow.training),
         widgets.badge(request.answer.capitalize(), "plain" if is_refused else "warn"),
         *_list_alerts(request),
-        element("a", "Answer below", href=f"#steps-{name}", class_="next") if live else None,
+        element("a", link, href=f"#steps-{name}", class_="next") if live else None,
     ]
     facts = [
         ("What would run", _describe_program(request)),
@@ -90,7 +93,7 @@ def _render_request(site: SitePage, request: Request, live: Live | None) -> Raw:
             details, widgets.facts(facts), key=f"details-{name}", is_open=not request.is_recipe
         ),
         markup.collapsible("The exact terms", _render_rows(request.rows), key=f"terms-{name}"),
-        element("h4", "Choose your data, try it, and decide") if live else None,
+        element("h4", heading) if live else None,
         markup.note(request.kept),
         _render_form(request, live) if live else None,
         _render_trial(request.trial, name, live) if request.trial else None,

@@ -80,6 +80,7 @@ class Request:
 
     Args:
         answer: The owner's answer so far, as `fedtrain describe` words it.
+        is_allowed: Whether the consent covers the request, so that something else holds it back.
         rows: The terms, as `fedtrain consent` shows them.
         is_recipe: Whether the command is one of fedtrain's own recipes.
         metrics: The names of those that may leave, or None for all.
@@ -96,6 +97,7 @@ class Request:
     form: RequestForm
     answer: str
     is_refused: bool
+    is_allowed: bool
     has_data: bool
     allow: Permissions
     context: RequestContext

@@ -29,6 +29,7 @@ from fedoperator.sites.records.consent import (
     request_text,
     roster_check,
     shown_request,
+    specs,
 )
 from fedoperator.sites.records.consent.blockers import Reason
 from fedoperator.sites.records.consent.coverage import Consent
@@ -104,6 +105,12 @@ class Describer:
         found = changes.compare(shown, last, None if self.site.on_cluster else self.root, spec)
         rows = request_text.list_rows(shown, _hide_variables(spec), on_cluster=self.site.on_cluster)
         answer, is_allowed = summary.describe_answer(consent)
+        is_covered = is_allowed and specs.allows_last_request(consent)
+        roster = self.review(consent)
+        if is_allowed:
+            answer = f"allowed, but {'the roster is not accepted' if roster else 'held back'}"
+        if is_covered and found is not None and not found.items:
+            found = None
         trial = self._describe_trial(consent, spec.allow)
         is_edited = draft.mistake or (tried and tried.to_dict() != give.to_dict())
         if trial and trial.state == "Passed" and is_edited:
@@ -112,8 +119,9 @@ class Describer:
             form=self._build_form(consent, spec),
             overview=Overview.of(shown, _hide_variables(spec).replace(check=None), _quote),
             is_unsaved=give != proposed.give,
-            roster=self.review(consent),
-            answer="allowed, but held back" if is_allowed else answer,
+            roster=roster,
+            answer=answer,
+            is_allowed=is_covered,
             warnings=[shown_request.RESTORE_WARNING]
             if shown_request.follows_restore(consent)
             else [],
