@@ -7031,11 +7031,10 @@ spec:
                     minimum: 1
                     type: integer
                   seed:
-                    default: 0
-                    description: 'Seed of the random selection of participants. Default: 0.'
                     maximum: 9007199254740991
                     minimum: -9007199254740991
                     type: integer
+                    description: Seed of the random selection of participants. By default, it is spec.seed.
                 type: object
                 default: {}
               quorum:
@@ -7432,8 +7431,8 @@ spec:
               seed:
                 default: 0
                 description: 'Seed of a recipe''s random numbers and a script''s rnd.seed, in each
-                  round and participant. With model.from, status.earlier.seed is mixed in. Default:
-                  0.'
+                  round and participant, and of spec.selection. With model.from, the first two also
+                  depend on status.earlier.seed. Default: 0.'
                 maximum: 9007199254740991
                 minimum: -9007199254740991
                 type: integer
@@ -8062,8 +8061,8 @@ spec:
                 type: object
               history:
                 default: 1000
-                description: 'Number of FederatedRounds to keep; older ones are deleted. Default:
-                  1000.'
+                description: 'Number of FederatedRounds that a cluster keeps; older ones are deleted.
+                  A local run keeps all of them. Default: 1000.'
                 maximum: 10000
                 minimum: 2
                 type: integer

@@ -91,9 +91,10 @@ def test_the_check_needs_no_role_and_gives_way_if_it_is_forbidden(outdated, tmp_
 
 
 @pytest.mark.apiserver
-def test_a_started_training_keeps_its_quorum_however_its_manifest_is_applied(outdated) -> None:
+def test_a_started_training_keeps_its_defaults_however_it_is_applied(outdated) -> None:
     def build(name: str) -> dict:
-        return a_training(quorum={"deadline": "1h"}) | {"metadata": {"name": name}}
+        spec = {"quorum": {"deadline": "1h"}, "seed": 7, "selection": {"fraction": 0.5}}
+        return a_training(**spec) | {"metadata": {"name": name}}
 
     ways = {"client": ("apply",), "server": ("apply", "--server-side"), "ours": ("create",)}
     started = ("--subresource=status", "--type=merge", "-p", '{"status": {"round": 2}}')
@@ -110,3 +111,5 @@ def test_a_started_training_keeps_its_quorum_however_its_manifest_is_applied(out
     stored = {one["metadata"]["name"]: one["spec"] for one in outdated.read("fedt")["items"]}
     minimums = {name: spec["quorum"].get("minimum") for name, spec in stored.items()}
     assert minimums == {"client": 1, "server": 1, "ours": 1, "new": None}
+    seeds = {name: spec["selection"].get("seed") for name, spec in stored.items()}
+    assert seeds == {"client": 0, "server": 0, "ours": 0, "new": None}

@@ -33,6 +33,8 @@ def train(folder, spec, *flags, others=(), **environment):
     (folder / "train.py").write_text(peak.SCRIPT)
     ran = federation.run(*flags, **environment)
     assert ran.returncode == 0, ran.stderr
+    for file in sorted(federation.out.glob("rounds/*.yaml"))[:-2]:
+        file.unlink()  # as spec.history does on a cluster
     federation.ran = ran
     federation.summary = ran.stdout.partition("Succeeded:")[2]
     return federation

@@ -143,10 +143,10 @@ def test_no_more_ranks_run_at_a_time_than_jobs_allows(
 
 
 @pytest.mark.release
-def test_the_records_beyond_the_history_go_as_rounds_begin(federation: Any) -> None:
+def test_a_local_run_keeps_the_records_beyond_its_history(federation: Any) -> None:
     federation.of({"a": []}, rounds=3, history=2, pods="Resident")
     assert federation.run().returncode == 0
-    assert [record["spec"]["round"] for record in federation.records] == [2, 3]
+    assert [record["spec"]["round"] for record in federation.records] == [0, 1, 2, 3]
 
 
 def test_a_record_has_the_costs_of_its_round_and_the_norms_of_its_updates(

@@ -14,7 +14,7 @@ def test_only_rounds_that_have_changed_are_read_again(tmp_path: Path) -> None:
     written = [folder.write_round(a_round(n, accepted("north")), training) for n in (1, 2, 3)]
     before = source.list_rounds(training)
     assert before == written
-    folder.delete_rounds({written[0].name})
+    (folder.rounds / f"{written[0].name}.yaml").unlink()
     changed = folder.write_round(written[2].with_status(metrics={"loss": 1.0}), training)
     after = source.list_rounds(training)
     assert after == [written[1], changed]

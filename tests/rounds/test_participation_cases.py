@@ -126,7 +126,7 @@ def test_a_round_backs_off_while_it_has_somebody_to_invite(states, not_before, e
 )
 def test_round_2_invites_its_share_of_25_and_at_least_its_quorum(given, options, count):
     names = [str(number) for number in range(25)]
-    assert len(selection.select(names, Selection(**given), 2, **options)) == count
+    assert len(selection.select(names, Selection(seed=0, **given), 2, **options)) == count
 
 
 def test_the_order_is_that_of_the_hash_of_seed_round_and_name():

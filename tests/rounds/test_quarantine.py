@@ -348,7 +348,7 @@ def test_the_stored_losing_streak_equals_a_count_over_all_rounds(outcomes, after
 def test_nobody_in_quarantine_is_invited_unless_too_few_are_left(
     until, number, fraction, minimum, quorum
 ):
-    chosen = Selection(fraction=fraction, minimum=minimum)
+    chosen = Selection(fraction=fraction, minimum=minimum, seed=0)
     found = select(NAMES, chosen, number, at_least=quorum, quarantined=until)
     out = {name for name in NAMES if until.get(name, 0) >= number}
     free, least = set(NAMES) - out, max(minimum, quorum)

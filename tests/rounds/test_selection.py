@@ -98,4 +98,14 @@ def test_a_quarantine_costs_only_the_turns_that_fall_into_it():
 
 
 def test_three_of_five_is_three():
-    assert len(select("abcde", Selection(fraction=0.6), 1)) == 3
+    assert len(select("abcde", Selection(fraction=0.6, seed=0), 1)) == 3
+
+
+def test_the_trainings_seed_decides_the_samples_unless_the_selection_has_its_own():
+    def invite(seed, **own):
+        cluster = a_cluster(5, seed=seed, selection={"fraction": 0.4, **own})
+        return [cluster.in_round(number).round(number).spec.invited for number in (1, 2)]
+
+    assert invite(1) != invite(2)
+    assert invite(1) == invite(2, seed=1)
+    assert invite(0) == invite(2, seed=0)

@@ -43,7 +43,10 @@ def catch_up(
     """
     run, status = run_data.build_run(training), training.status
     oldest = max(0, status.round - training.spec.history + 1)
-    for number in range(max(sink.begin(run), oldest), status.round + 1):
+    first = sink.begin(run)
+    if first < oldest and get_round(first) is None:  # Unlike a cluster, a local run keeps them all.
+        first = oldest
+    for number in range(first, status.round + 1):
         record = get_round(number)
         if record is None:
             continue

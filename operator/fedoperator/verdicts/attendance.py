@@ -132,6 +132,8 @@ def _list_sampled(spec: TrainingSpec, rnd: FederatedRound, left_out: set[str]) -
     """Those of `left_out` whom spec.selection would have chosen."""
     if not left_out:
         return []
-    ranked = spec.selection.shuffle(left_out.union(spec.by_name), rnd.spec.round, rnd.status.turns)
+    ranked = spec.seeded_selection.shuffle(
+        left_out.union(spec.by_name), rnd.spec.round, rnd.status.turns
+    )
     count = max(spec.selection.count_invited(len(ranked)), len(rnd.spec.invited))
     return sorted(left_out.intersection(ranked[:count]))
