@@ -72,7 +72,7 @@ def test_a_reader_finds_the_figures_of_the_status_and_chooses_rounds(
     status, records = lived.status, lived.records
     url = (lived.folder / "linear.html").as_uri()
     with reader.reading(url, width=width, scheme=scheme) as page:
-        assert page.locator("h1").inner_text() == "linear"
+        assert page.locator("h1").inner_text() == "linear in out"
         assert page.locator(".lede strong").inner_text() == status["phase"] == "Succeeded"
         unfold(page)
         assert page.locator("#model code").first.inner_text() == status["globalModel"]["digest"]
