@@ -59,7 +59,7 @@ def test_the_owner_allows_with_a_claim_and_then_refuses(kubectl, home, monkeypat
     assert main.main(["logs", NAME, *home]) == 1
     assert "has no pods now" in capsys.readouterr().err
     spec = kubectl.read("fedc", NAME, home[1])["spec"]
-    assert spec["allow"] == {**asked, "until": "2999-06-30T00:00:00Z", "counts": True}
+    assert spec["allow"] == {**asked, "until": "2999-06-30T23:59:59Z", "counts": True}
     assert spec["give"]["data"]["claimName"] == "ct-scans"
     (entry,) = kubectl.read("feda", "fedtrain-allowed", home[1])["spec"]["consents"]
     assert (entry["name"], entry["image"]) == (NAME, asked["image"])

@@ -49,7 +49,7 @@ async def test_the_owner_allows_a_request_and_the_update_reaches_the_coordinator
     assert "spec" not in made
     assert made["status"]["context"].pop("network")["verdict"] == "NotChecked"
     names = ("canSetPerson", "canSetLiveLoss", "canSetEncoding", "canKeepRequest")
-    abilities = dict.fromkeys(names, True)
+    abilities = dict.fromkeys((*names, "canSetFile", "canNameAuthor"), True)
     assert made["status"]["context"] == {"coordinator": agent.coordinator.url, **abilities}
     assert await agent.harness.jobs() == {}
 
