@@ -102,7 +102,7 @@ def test_three_of_five_is_three():
 
 
 def test_the_trainings_seed_decides_the_samples_unless_the_selection_has_its_own():
-    def invite(seed, **own):
+    def invite(seed, /, **own):
         cluster = a_cluster(5, seed=seed, selection={"fraction": 0.4, **own})
         return [cluster.in_round(number).round(number).spec.invited for number in (1, 2)]
 
