@@ -1,7 +1,5 @@
 """Names the model that a training starts from."""
 
-import os
-
 from fedoperator.api.status import EarlierTraining
 from fedoperator.api.training import Training
 from fedoperator.report.text.variant import Variant
@@ -24,7 +22,7 @@ def describe(training: Training) -> str:
 
 def name_earlier(earlier: EarlierTraining) -> str:
     """The variants of a training have the same name, so this adds the name of its folder."""
-    return Variant(folder=os.path.basename(earlier.folder or "")).name(earlier.name)
+    return Variant(folder=(earlier.folder or "").rpartition("/")[2]).name(earlier.name)
 
 
 def name_base(training: Training) -> str:

@@ -1,7 +1,6 @@
 """Says which variant of a training a run is, in words that may be passed on."""
 
 import json
-import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -41,7 +40,7 @@ def redact(spec: TrainingSpec) -> dict[str, Any]:
     an earlier run."""
     document: dict[str, Any] = _hide_env(spec.to_dict())
     if spec.model.earlier is not None:
-        document["model"]["from"] = os.path.basename(spec.model.earlier.rstrip("/"))
+        document["model"]["from"] = spec.model.earlier.rstrip("/").rpartition("/")[2]
     return document
 
 
