@@ -29,6 +29,7 @@ from fedoperator.sites.agent.state import Agent
 from fedoperator.sites.agent.status_lines import format_devices
 from fedoperator.sites.agent.terminal import Terminal
 from fedoperator.sites.agent.transport.client import GatewayClient
+from fedoperator.sites.agent.transport.client_certificate import ClientCertificate
 from fedoperator.sites.records import account, join_options, storage
 from fedoperator.sites.records.consent.roster_check import IdentityFolder
 from fedoperator.sites.records.consent.script_digests import SiteScripts
@@ -88,7 +89,7 @@ def run(options: SiteOptions) -> int:
         storage.prepare(folder)
         known = key_file.read(folder.root / "key", "remove it to have a new one generated")
         key = known or keys.generate_key()
-        client = GatewayClient(url, name, key, options.ca)
+        client = GatewayClient(url, name, key, options.ca, ClientCertificate(folder.root))
         rotation = KeyRotation(
             path=folder.root / "key",
             key=key,
