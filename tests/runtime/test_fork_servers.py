@@ -11,7 +11,7 @@ import pytest
 
 from fedoperator.runtime import processes
 from fedtrain.supervisor.fork_choice import is_task_variable
-from tests.support.local.probed_forks import ProbedForks
+from tests.support.local.probed_forks import DRAWS, SECRETS, STATE, ProbedForks
 
 pytestmark = [pytest.mark.processes, pytest.mark.linux, pytest.mark.real_python]
 
@@ -41,29 +41,6 @@ def until(condition):
         time.sleep(0.02)
 
 
-STATE = """
-import resource
-status = dict(line.split(":", 1) for line in open("/proc/self/status"))
-kept = ("SigBlk", "Umask", "Threads", "Cpus_allowed")
-own = ("FEDTRAIN_PROGRAM", "FEDTRAIN_OUTCOME", "FEDTRAIN_LOCAL", "TORCHINDUCTOR_CACHE_DIR")
-# Importing torch 2.9 adds a temporary folder to the path, as it would in a new process.
-templates = sys.modules.get("torch.distributed.nn.jit.instantiator")
-of_torch = getattr(templates, "INSTANTIATED_TEMPLATE_DIR_PATH", None)
-report(
-    status={name: status[name] for name in kept},
-    environment={name: value for name, value in os.environ.items() if name not in own},
-    handlers=[str(signal.getsignal(number)) for number in signal.valid_signals()],
-    limits=open("/proc/self/limits").read(),
-    files=sorted(os.listdir("/proc/self/fd")),
-    input=os.readlink("/proc/self/fd/0"),
-    folder=os.getcwd(),
-    path=[folder for folder in sys.path if folder != of_torch],
-    arguments=sys.argv[1:],
-    leads_group=os.getpgrp() == os.getpid(),
-)
-"""
-
-
 def test_a_fork_has_the_state_of_a_new_process(forks):
     fork, new = (forks.start(STATE, forks=one, DATA="own").read_report() for one in (True, False))
     assert (fork.pop("is_fork"), new.pop("is_fork")) == (True, False)
@@ -86,46 +63,11 @@ def test_a_fork_has_the_log_and_exit_code_of_a_new_process(forks, code, ending):
     assert sorted(fork.splitlines()) == sorted(new.splitlines())  # two streams have no order
 
 
-DRAWS = """
-import multiprocessing, random, tempfile
-import numpy as np, torch
-from fedtrain.identity.keys import SecretKey
-from fedtrain.privacy.dpsgd.randomness import SecretStream, draw_key
-
-report(
-    python=random.random(),
-    numpy=np.random.random(),
-    torch=torch.rand(2).tolist(),
-    noise=SecretStream(draw_key()).draw_subset(200, 0.5).tolist(),
-    key=SecretKey.generate("same").line,
-    multiprocessing=multiprocessing.current_process().authkey.hex(),
-    temporary_name=tempfile.mktemp(),
-)
-"""
-
-
 @pytest.mark.promise
 def test_forks_share_no_generator(forks):
     one, other = (forks.start(DRAWS).read_report() for _ in range(2))
     assert (one.pop("is_fork"), other.pop("is_fork")) == (True, True)
     assert [name for name in one if one[name] == other[name]] == []
-
-
-SECRETS = """
-def has_in_memory(start, end):
-    '''Search for two halves, so that the search does not find its own argument.'''
-    import re
-    pattern = re.compile(re.escape(start) + b"()" + re.escape(end))
-    with open("/proc/self/mem", "rb", 0) as memory:
-        for line in open("/proc/self/maps").readlines():
-            if line.split()[1] == "rw-p":
-                low, high = (int(part, 16) for part in line.split()[0].split("-"))
-                if pattern.search(os.pread(memory.fileno(), high - low, low)):
-                    return True
-    return False
-
-report(found=[name for name in ("north", "south", "east") if has_in_memory(b"of-", name.encode())])
-"""
 
 
 @pytest.mark.promise

@@ -6,9 +6,9 @@ import gzip
 import pytest
 
 from fedoperator.runtime.fork_servers import describe_participant
+from fedtrain.supervisor.fork_choice import is_task_variable
 from fedtrain.supervisor.fork_client import ForkOffer
-from tests.runtime.test_fork_servers import DRAWS, SECRETS, STATE
-from tests.support.local.probed_forks import ProbedForks
+from tests.support.local.probed_forks import DRAWS, SECRETS, STATE, ProbedForks
 from tests.support.rounds.simulator import a_training
 
 pytestmark = [pytest.mark.processes, pytest.mark.linux, pytest.mark.real_python]
@@ -63,6 +63,14 @@ def test_participants_that_differ_in_a_librarys_variable_get_their_own_servers(f
         offer = ForkOffer(own_variables=[name])
         forks.start("report()", head="import yaml", offer=offer, **{name: value}).read_report()
     assert len(forks.list_servers()) == 2
+
+
+def test_the_loops_imports_read_no_variable_of_a_task(forks):
+    code = "import sitecustomize; report(read=sorted(sitecustomize.variables_read))"
+    read = forks.start(code, head="from fedtrain import rounds").read_report()["read"]
+    # A fork does itself what `import fedtrain` does for a task.
+    harmless = {"FEDTRAIN_LOCAL", "FEDTRAIN_PROGRAM", "FEDTRAIN_TASK"}
+    assert set(filter(is_task_variable, read)) == harmless
 
 
 def test_two_groups_have_different_hash_seeds(forks):

@@ -65,6 +65,61 @@ def report(**values):
     os.rename(path + ".new", path)
 """
 
+STATE = """
+import resource
+status = dict(line.split(":", 1) for line in open("/proc/self/status"))
+kept = ("SigBlk", "Umask", "Threads", "Cpus_allowed")
+own = ("FEDTRAIN_PROGRAM", "FEDTRAIN_OUTCOME", "FEDTRAIN_LOCAL", "TORCHINDUCTOR_CACHE_DIR")
+# Importing torch 2.9 adds a temporary folder to the path, as it would in a new process.
+templates = sys.modules.get("torch.distributed.nn.jit.instantiator")
+of_torch = getattr(templates, "INSTANTIATED_TEMPLATE_DIR_PATH", None)
+report(
+    status={name: status[name] for name in kept},
+    environment={name: value for name, value in os.environ.items() if name not in own},
+    handlers=[str(signal.getsignal(number)) for number in signal.valid_signals()],
+    limits=open("/proc/self/limits").read(),
+    files=sorted(os.listdir("/proc/self/fd")),
+    input=os.readlink("/proc/self/fd/0"),
+    folder=os.getcwd(),
+    path=[folder for folder in sys.path if folder != of_torch],
+    arguments=sys.argv[1:],
+    leads_group=os.getpgrp() == os.getpid(),
+)
+"""
+
+DRAWS = """
+import multiprocessing, random, tempfile
+import numpy as np, torch
+from fedtrain.identity.keys import SecretKey
+from fedtrain.privacy.dpsgd.randomness import SecretStream, draw_key
+
+report(
+    python=random.random(),
+    numpy=np.random.random(),
+    torch=torch.rand(2).tolist(),
+    noise=SecretStream(draw_key()).draw_subset(200, 0.5).tolist(),
+    key=SecretKey.generate("same").line,
+    multiprocessing=multiprocessing.current_process().authkey.hex(),
+    temporary_name=tempfile.mktemp(),
+)
+"""
+
+SECRETS = """
+def has_in_memory(start, end):
+    '''Search for two halves, so that the search does not find its own argument.'''
+    import re
+    pattern = re.compile(re.escape(start) + b"()" + re.escape(end))
+    with open("/proc/self/mem", "rb", 0) as memory:
+        for line in open("/proc/self/maps").readlines():
+            if line.split()[1] == "rw-p":
+                low, high = (int(part, 16) for part in line.split()[0].split("-"))
+                if pattern.search(os.pread(memory.fileno(), high - low, low)):
+                    return True
+    return False
+
+report(found=[name for name in ("north", "south", "east") if has_in_memory(b"of-", name.encode())])
+"""
+
 
 class Task:
     """A launcher whose program may call `report(NAME=VALUE)`."""

@@ -8,7 +8,6 @@ writes, to save a second read.
 """
 
 import contextlib
-import ctypes
 import errno
 import os
 import stat
@@ -22,7 +21,6 @@ from typing import Self
 import numpy as np
 
 from fedtrain.contract import TILE_BYTES
-from fedtrain.errors import is_disk_full
 from fedtrain.files import page_cache
 from fedtrain.files.digest import Digest, Hash, new_hash, tensor_tiles
 from fedtrain.files.layout import (
@@ -34,6 +32,7 @@ from fedtrain.files.layout import (
     numpy_dtype,
     parse_header,
 )
+from fedtrain.files.publication import preallocate
 
 PIECE_BYTES = 1024 * 1024
 """Number of bytes read or written at a time, so few that they are hashed in the CPU's cache."""
@@ -371,21 +370,3 @@ def write_fully(fd: int, offset: int, data: memoryview) -> None:
     done = 0
     while done < len(data):
         done += os.pwrite(fd, data[done:], offset + done)
-
-
-def preallocate(fd: int, size: int) -> None:
-    """Reserve the file's space, to notice a full disk early; not every volume supports this.
-
-    `preallocate` calls Linux's fallocate, because posix_fallocate writes to every block on a file
-    system without support.
-    """
-    fallocate = getattr(ctypes.CDLL(None, use_errno=True), "fallocate", None)
-    if fallocate is not None and size:
-        fallocate.argtypes = [ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64]
-        if fallocate(fd, 0, 0, size) == 0:
-            return
-        code = ctypes.get_errno()
-        error = OSError(code, os.strerror(code))
-        if is_disk_full(error):
-            raise error
-    os.ftruncate(fd, size)

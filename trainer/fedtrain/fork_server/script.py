@@ -45,8 +45,7 @@ class Script:
         """Unlike with `runpy`, the script stays `__main__` while exit handlers and threads run."""
         prefer_fork()  # as `import fedtrain` does if it has a task
         main = types.ModuleType("__main__")
-        main.__file__ = self._path
-        main.__loader__ = SourceFileLoader("__main__", self._path)
+        vars(main).update(__file__=self._path, __loader__=SourceFileLoader("__main__", self._path))
         sys.modules["__main__"] = main
         code = compile(Path(self._path).read_bytes(), self._path, "exec", dont_inherit=True)
         try:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from fedtrain.contract import COPIES_ENV, GLOBAL_FOLDER, ROOT_ENV
-lazy from fedtrain.files import tensorfile
+from fedtrain.files import publication
 
 MODEL_FILES = "model*.safetensors"
 """The pattern of a global model's file, or of its shards."""
@@ -36,7 +36,7 @@ def reserve(size: int) -> None:
     if spare := _locate():
         with spare.open("ab") as file:
             file.truncate(size)
-            tensorfile.preallocate(file.fileno(), size)
+            publication.preallocate(file.fileno(), size)
 
 
 def measure() -> int:
