@@ -156,6 +156,24 @@ def test_the_readmes_line_trains_on_idx_files(tmp_path: Path) -> None:
     assert [one["samples"] for one in record["status"]["participants"]] == [33, 67]
 
 
+def test_mnist_is_scored_in_batches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The activations of all its test images at once would need gigabytes."""
+    for kind, count in (("train", 10), ("t10k", 1200)):
+        write_idx(tmp_path / f"{kind}-images-idx3-ubyte", np.full((count, 4, 4), 255))
+        write_idx(tmp_path / f"{kind}-labels-idx1-ubyte", np.zeros(count))
+    monkeypatch.setattr(sys, "argv", ["train.py", "--mnist", str(tmp_path)])
+    source = TRAIN.read_text().partition("# ---- the training")[0]
+    names: dict[str, Any] = {}
+    exec(compile(source, "train.py", "exec"), names)
+    batches = []
+    names["model"].register_forward_pre_hook(lambda _, inputs: batches.append(inputs[0]))
+
+    assert names["evaluate"](names["model"])["samples"] == 1200
+
+    assert [len(batch) for batch in batches] == [500, 500, 200]
+    assert batches[0].max() == names["images"].max() == 1
+
+
 def test_parts_differ_in_size_and_share_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(TASK_ENV, raising=False)
     source = TRAIN.read_text().partition("# ---- the model")[0]
