@@ -157,7 +157,7 @@ def _contest(
     if load_kernel() is not None:
         contestants[IN_NUMPY] = lambda: _in_numpy(updates, weights, threads, there)
     if dtype == "fp32":  # numpy has no bf16, so Flower cannot average bf16
-        contestants["Flower 1.42"] = peers.flower(updates, weights)
+        contestants["Flower 1.47"] = peers.flower(updates, weights)
     taken: dict[str, list[page.Timing]] = {who: [] for who in contestants}
     errors: dict[str, tuple[float, float]] = {}
     for who, contestant in contestants.items():  # the first run also warms up each framework

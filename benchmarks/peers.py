@@ -48,7 +48,7 @@ def installed() -> str:
 
 
 def flower(updates: Sequence[Mapping[str, Array]], weights: Sequence[int]) -> Mean:
-    """Average updates with Flower 1.42. The time to create Flower's records does not count, as if
+    """Average updates with Flower 1.47. The time to create Flower's records does not count, as if
     all replies had arrived.
     """
     from flwr.app import Array as FlowerArray

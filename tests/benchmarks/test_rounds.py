@@ -72,6 +72,6 @@ def test_the_table_compares_with_ours_and_names_what_failed() -> None:
 
 
 def test_the_peers_are_pinned_and_everything_they_need() -> None:
-    assert (environments.version("flwr"), environments.version("nvflare")) == ("1.42.0", "2.9.0")
+    assert (environments.version("flwr"), environments.version("nvflare")) == ("1.47.0", "2.9.0")
     lines = environments.REQUIREMENTS.read_text().splitlines()
     assert all("==" in line for line in lines if line and not line.startswith("#"))
