@@ -13,13 +13,11 @@ services of cloud providers.
 """
 
 import argparse
-import ctypes
 import datetime
 import json
 import os
 import shutil
 import signal
-import subprocess
 import sys
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
@@ -43,7 +41,6 @@ from fedtrain.recipes.training.loading import has_fast_bf16
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 PACKAGES = ("torch", "transformers", "peft", "trl")
-_CLONE_NEWNET = 0x40000000  # <linux/sched.h>
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,24 +52,6 @@ class Result:
 def download_model(folder: Path) -> None:
     patterns = ["*.json", "*.safetensors"]
     call_hub(lambda: snapshot_download(MODEL, local_dir=folder, allow_patterns=patterns))
-
-
-def leave_network() -> None:
-    """Move this thread, and the processes that it starts, to a new network namespace."""
-    if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET):
-        raise OSError(ctypes.get_errno(), "cannot create a network namespace; run this as root")
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True, timeout=30)
-
-
-def warm_up() -> None:
-    """Read the libraries once, so that no system pays for a cold page cache or for bytecode."""
-    ours = "fedoperator.cli.main, fedtrain.recipes.sft.recipe, fedtrain.recipes.script"
-    theirs = "flwr, nvflare.client.hf, trl.trainer.sft_trainer"
-    for python, modules in ((sys.executable, ours), (environments.peers(), theirs)):
-        environment = os.environ | {"PYTHONDONTWRITEBYTECODE": ""}
-        subprocess.run(
-            [python, "-c", f"import {modules}"], check=True, env=environment, timeout=900
-        )
 
 
 def measure(system: str, plan: Plan, work: Path) -> Result:
@@ -142,9 +121,11 @@ def main() -> None:
         write_data(plan, records)
     except ValueError as error:
         parser.error(f"{error}; lower --rounds or --steps")
-    environments.peers()
-    leave_network()
-    warm_up()
+    environments.warm_up(
+        ours="fedoperator.cli.main, fedtrain.recipes.sft.recipe, fedtrain.recipes.script",
+        theirs="flwr, nvflare.client.hf, trl.trainer.sft_trainer",
+    )
+    environments.leave_network()
     began, today = page.machine(), datetime.datetime.now(datetime.UTC).date()
     chosen = options.system or systems.SYSTEMS
     results = {name: measure(name, plan, work) for name in chosen}

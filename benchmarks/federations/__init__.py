@@ -1,5 +1,5 @@
-"""Runs the same federations with fedtrain, Flower and FLARE, for the benchmarks `rounds` and
-`speed`.
+"""Runs the same federations with fedtrain, Flower and FLARE, for the benchmarks `rounds`,
+`speed` and `simulation`.
 
 `tasks`         Defines the benchmark's tasks, which are federations, and their results.
 `work`          Trains and evaluates, the same in all systems; `modules` has the models.

@@ -46,6 +46,23 @@ def peers() -> Path:
     return folder / "bin" / "python"
 
 
+def warm_up(*, ours: str, theirs: str) -> None:
+    """Import modules once, so that no system pays for a cold page cache or for bytecode."""
+    environment = os.environ | {"PYTHONDONTWRITEBYTECODE": ""}
+    for python, modules in ((sys.executable, ours), (peers(), theirs)):
+        command = [python, "-c", f"import {modules}"]
+        subprocess.run(command, check=True, env=environment, timeout=900)
+
+
+def leave_network() -> None:
+    """Move this thread, and the processes that it starts, to a new network namespace."""
+    try:
+        os.unshare(os.CLONE_NEWNET)
+    except PermissionError:
+        raise SystemExit("this benchmark needs a network namespace; run it as root") from None
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True, timeout=30)
+
+
 def version(package: str) -> str:
     """The version that requirements.txt pins for a package."""
     found = re.search(rf"^{package}==(\S+)", REQUIREMENTS.read_text(), re.M)

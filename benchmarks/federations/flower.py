@@ -1,4 +1,4 @@
-"""Runs a benchmark task with Flower's deployment engine: a SuperLink, SuperNodes, `flwr run`."""
+"""Runs an app with a SuperLink and `flwr run`, on SuperNodes or in Flower's simulation."""
 
 import json
 import os
@@ -44,9 +44,15 @@ insecure = true
 
 
 class SuperLink:
-    """Starts a SuperLink, which ends with the `Watch` around it."""
+    """Starts a SuperLink, which ends with the `Watch` around it.
 
-    def __init__(self, folder: Path, environment: Mapping[str, str], *options: str) -> None:
+    With `simulated_nodes`, this thread first leaves the network for good, because the simulation
+    runs on Ray, which queries the metadata services of cloud providers.
+    """
+
+    def __init__(
+        self, folder: Path, environment: Mapping[str, str], *, simulated_nodes: int = 0
+    ) -> None:
         self._folder, self._port = folder, free_port()
         self._tools, self._log = environments.peers().parent, folder / "superlink.log"
         home = folder / "home"
@@ -59,7 +65,18 @@ class SuperLink:
             "FLWR_DISABLE_UPDATE_CHECK": "1",
             "PATH": os.pathsep.join([str(self._tools), os.environ["PATH"]]),
         }
-        options += ("--disable-runtime-dependency-installation", "--port", str(self._port))
+        self._run_options = []
+        options = ["--disable-runtime-dependency-installation", "--port", str(self._port)]
+        if simulated_nodes:
+            environments.leave_network()
+            options.append("--simulation")
+            self._environment |= {
+                "RAY_USAGE_STATS_ENABLED": "0",
+                "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",  # makes Ray use the loopback address
+                "RAY_TMPDIR": os.environ.get("TMPDIR", "/tmp"),  # a socket's path must be short
+            }
+            nodes = f"num-supernodes={simulated_nodes} client-resources-num-cpus=1"
+            self._run_options.append(f"--federation-config={nodes}")
         self._start("flower-superlink", options, "superlink")
         watching.until(lambda: environments.listens(self._port), 60, "the start of a SuperLink")
 
@@ -78,7 +95,7 @@ class SuperLink:
             "the start of Flower's SuperNodes",
         )
 
-    def submit(self, source: Path, *options: str, invited: int, rounds: int) -> float:
+    def submit(self, source: Path, *, invited: int, rounds: int) -> float:
         """Start the app in `source` with `flwr run`; return the time of that command."""
         app = self._folder / "app"
         shutil.copytree(source, app)
@@ -87,7 +104,7 @@ class SuperLink:
         (app / "pyproject.toml").write_text(project)
         began = time.time()
         subprocess.run(
-            [self._tools / "flwr", "run", app, "bench", *options],
+            [self._tools / "flwr", "run", app, "bench", *self._run_options],
             cwd=self._folder,
             env=self._environment,
             check=True,

@@ -53,6 +53,12 @@ def read_pss(pid: int) -> int:
     return 1024 * sum(int(line.split()[1]) for line in lines if line.startswith("Pss:"))
 
 
+def read_ticks(pid: int) -> int:
+    """The clock ticks that a process has used, and the children that it has waited for."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return sum(map(int, fields[11:15]))
+
+
 def sum_descendants(read: Callable[[int], int]) -> int:
     total = 0
     for pid in descendants():
@@ -65,7 +71,7 @@ class Watch:
     """Measures all descendants of this process; `peak` is their peak memory together.
 
     By default, `peak` counts shared pages once for each process. At exit, `Watch` ends all
-    descendants; `processor` is then the processor time that the descendants used, in seconds.
+    descendants; `processor` is the processor time that they had used until then, in seconds.
     """
 
     def __init__(self, read: Callable[[int], int] = read_rss, interval: float = 0.1) -> None:
@@ -82,10 +88,12 @@ class Watch:
         return self
 
     def __exit__(self, *_: object) -> None:
+        # Ray does not wait for its workers, so their time can only be read while they run.
+        running = sum_descendants(read_ticks) / os.sysconf("SC_CLK_TCK")
+        self.processor = running + _processor_of_the_reaped() - self._before
         self._stop.set()
         self._thread.join()
         end()
-        self.processor = _processor_of_the_reaped() - self._before
 
     def _sample(self) -> None:
         while not self._stop.wait(self._interval):

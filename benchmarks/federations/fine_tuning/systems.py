@@ -86,14 +86,8 @@ def run_flare(plan: Plan, folder: Path) -> float:
 
 def run_flower(plan: Plan, folder: Path) -> float:
     """The time begins with `flwr run`, when the SuperLink is already listening."""
-    ray = {
-        "RAY_USAGE_STATS_ENABLED": "0",
-        "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",  # makes Ray use the loopback address
-        "RAY_TMPDIR": os.environ.get("TMPDIR", "/tmp"),  # a socket's path must be short
-    }
-    link = flower.SuperLink(folder, _build_environment(folder) | ray, "--simulation")
-    nodes = f"--federation-config=num-supernodes={plan.participants} client-resources-num-cpus=1"
-    began = link.submit(folder / "flower_app", nodes, invited=plan.participants, rounds=plan.rounds)
+    link = flower.SuperLink(folder, _build_environment(folder), simulated_nodes=plan.participants)
+    began = link.submit(folder / "flower_app", invited=plan.participants, rounds=plan.rounds)
     return float(link.await_result(_LIMIT)["finished"]) - began
 
 
