@@ -5,6 +5,7 @@ import re
 import pytest
 from playwright.sync_api import expect
 
+from fedoperator.api.starting_model import StartingModel
 from fedoperator.common.errors import UsageError
 from fedoperator.owner.page import roster as roster_card
 from fedoperator.owner.page.values import RosterReview
@@ -30,6 +31,7 @@ SAID = {
     "contact": ("Data office of the association, ml@example.org. " * 5)[:200],
     "members": ["hospital-a", "beta"],
     "shares_result": True,
+    "start": StartingModel(source="Script"),
 }
 
 

@@ -19,10 +19,7 @@ _LEDE = (
     "Your site trains a model together with others, without pooling the data. A coordinator leads "
     "each training, and nothing runs here without your consent."
 )
-_STOPPED = (
-    "Your site's agent, the program that takes part in trainings, is not running. Nothing runs or "
-    "leaves, and no new request arrives"
-)
+_STOPPED = "Your site's agent is not running, so nothing runs, leaves or arrives"
 _CUT_OFF = (
     "Your site has no connection to the coordinator, and keeps trying. Meanwhile, no request, "
     "task or base model arrives, and no result leaves."
