@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.linux, pytest.mark.real_python]
 
 NO_IMPORTS = """
 from unittest.mock import Mock
-sys.modules["torch"] = importlib.import_module = Mock()
+sys.modules["torch"] = importlib.import_module = Mock(initial_seed=lambda: 2**50)
 """
 """For a server that will fail, or whose imports don't matter."""
 

@@ -2,14 +2,17 @@
 
 import contextlib
 import gzip
+import os
 
 import pytest
 
 from fedoperator.runtime.fork_servers import describe_participant
 from fedtrain.supervisor.fork_choice import is_task_variable
 from fedtrain.supervisor.fork_client import ForkOffer
+from tests.support.local.federation import PATHS
 from tests.support.local.probed_forks import DRAWS, SECRETS, STATE, ProbedForks
 from tests.support.rounds.simulator import a_training
+from tests.support.tiers import for_release
 
 pytestmark = [pytest.mark.processes, pytest.mark.linux, pytest.mark.real_python]
 
@@ -126,6 +129,75 @@ def test_files_that_a_script_leaves_open_are_complete(forks, end, code):
     assert (forks.folder / "plain").read_text() == "text and more"
     assert gzip.decompress((forks.folder / "packed").read_bytes()) == b"text"
     assert (forks.folder / "kept").read_text() == "text"
+
+
+@pytest.mark.parametrize("opening", ["Log()", "libc.fopen(b'log', b'w')"])
+def test_what_only_pythons_exit_would_write_is_written(forks, opening):
+    code = f"""
+import ctypes
+libc = ctypes.CDLL(None)
+libc.fopen.restype = ctypes.c_void_p
+
+class Log:
+    def __del__(self, open=open):
+        with open("log", "w") as file:
+            json.dump(12, file)
+
+log = {opening}
+if isinstance(log, int):
+    libc.fputs(b"12", ctypes.c_void_p(log))
+"""
+    assert forks.start(code, head=NUMPY).read_log() == "exit 0 ''\n"
+    assert (forks.folder / "log").read_text() == "12"
+
+
+def start_with_library(forks, source, **variables):
+    """A task that reports `draw()` of an installed package with this source."""
+    (folder := forks.folder / "site-packages").mkdir(exist_ok=True)
+    (folder / "team.py").write_text(f"import os, random, numpy as np\n{source}")
+    paths = os.pathsep.join([PATHS, str(forks.folder), str(folder)])
+    offer = ForkOffer(own_variables=list(variables))
+    code = "report(value=team.draw())"
+    task = forks.start(code, head="import team", offer=offer, PYTHONPATH=paths, **variables)
+    return task.read_report()["value"]
+
+
+def test_an_installed_package_that_reads_a_participants_variable_gets_it(forks):
+    source = "part = os.environ.get('PART', 'none')\ndraw = lambda: part"
+    assert [start_with_library(forks, source, PART=part) for part in "ab"] == ["a", "b"]
+
+
+@pytest.mark.promise
+@pytest.mark.parametrize(
+    ("source", "is_repeatable"),
+    [
+        ("own = np.random.default_rng(); draw = own.random", False),
+        ("own = random.Random(); draw = own.random", False),
+        ("own = np.random.default_rng(0); draw = own.random", True),
+        ("own = random.Random(); own.seed(0); draw = own.random", True),
+        ("np.random.seed(0); draw = np.random.random", True),
+        ("random.seed(0); draw = random.random", True),
+    ],
+)
+def test_an_installed_packages_generator_draws_as_in_a_new_process(forks, source, is_repeatable):
+    one, other = (start_with_library(forks, source) for _ in range(2))
+    assert (one == other) == is_repeatable
+
+
+@pytest.mark.parametrize(
+    "head",
+    [
+        "import pyarrow",
+        pytest.param(
+            "import torch, datasets, pandas, peft, sklearn.metrics, scipy.stats\n"
+            "from transformers import Trainer\nfrom fedtrain import hf, rounds",
+            marks=for_release,
+            id="Trainer",
+        ),
+    ],
+)
+def test_the_usual_libraries_can_be_forked(forks, head):
+    assert forks.start("report()", head=head).read_report()["is_fork"]
 
 
 @pytest.mark.parametrize("head", ["import no_such_library", "import numpy.nothing", "def ("])

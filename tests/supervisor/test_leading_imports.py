@@ -34,6 +34,7 @@ CASES = {
     "from __future__ import annotations\nif TYPE_CHECKING: import yaml\nimport csv": ["import csv"],
     "from torch import nn": ["from torch import nn", "import torch._dynamo"],
     "import torch\nos.environ['TORCHDYNAMO_DISABLE'] = '1'": ["import torch"],
+    "import torch\nload_dotenv()": ["import torch"],
     "import numpy\ndef (": [],
 }
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from fedtrain.common.short_process import exit_quickly
 from fedtrain.contract import FORK_DESCRIPTORS
-from fedtrain.fork_server import keeper, programs
+from fedtrain.fork_server import keeper, programs, safety
 
 IDLE_SECONDS = 600
 """The server frees its memory after so long, since a new one costs only about 1% of that time."""
@@ -23,29 +23,14 @@ IDLE_SECONDS = 600
 def main(program: str, *details: str) -> None:
     # A script may have left files open, so it has its own way to exit.
     with contextlib.nullcontext() if programs.is_script(program) else exit_quickly():
-        files = _count_files()
-        run = programs.load(program, details)
+        with safety.watch_imports() as imports:
+            run = programs.load(program, details)
         warnings = Path("/proc/self/fd/2").read_bytes()  # they belong in the log of every task
-        if _count_files() > files or _has_other_threads():
-            # A GPU's driver does both as soon as it is used.
-            sys.exit("the imports have opened a file or started a thread, so forking is not safe")
         if descriptors := _serve():
-            sys.argv = keeper.fork_task(*descriptors)
-            _reseed_generators()
+            sys.argv = keeper.fork_task(imports.variables, *descriptors)
+            imports.reseed()
             sys.stderr.buffer.write(warnings)
             run()
-
-
-def _count_files() -> int:
-    return len(os.listdir("/proc/self/fd"))
-
-
-def _has_other_threads() -> bool:
-    """Whether a fork would lose a thread. OpenBLAS has some too, but stops them before a fork."""
-    if (pid := os.fork()) == 0:
-        os._exit(0)
-    os.waitpid(pid, 0)
-    return len(os.listdir("/proc/self/task")) > 1
 
 
 def _serve() -> list[int]:
@@ -67,16 +52,6 @@ def _reap_keepers(*_: object) -> None:
     with contextlib.suppress(ChildProcessError):
         while os.waitpid(-1, os.WNOHANG)[0]:
             pass
-
-
-def _reseed_generators() -> None:
-    """Draw again what the imports have drawn. Python's `random` does that itself after a fork."""
-    if numpy_random := sys.modules.get("numpy.random"):
-        numpy_random.seed()
-    if torch := sys.modules.get("torch"):
-        torch.default_generator.seed()
-    if multiprocessing := sys.modules.get("multiprocessing"):
-        multiprocessing.current_process().authkey = os.urandom(32)
 
 
 if __name__ == "__main__":

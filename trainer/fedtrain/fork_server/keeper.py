@@ -11,6 +11,7 @@ import os
 import signal
 import socket
 import threading
+from collections.abc import Set
 from typing import NoReturn
 
 from fedtrain.contract import FORK_MESSAGE_BYTES, MARKER_ENV
@@ -20,10 +21,13 @@ _PR_SET_PDEATHSIG = 1  # <linux/prctl.h>
 _LIBC = ctypes.CDLL(None)
 
 
-def fork_task(connection: int, *streams: int) -> list[str]:
+def fork_task(read_variables: Set[str], connection: int, *streams: int) -> list[str]:
     """Become the keeper of a task. Returns only in the task's process, with its arguments.
 
-    `streams` become the descriptors from 0 on, which are below all that the server has received.
+    Args:
+        read_variables: Those that the imports have asked for. A task that has its own value for one
+            gets no answer, and so starts as a new process.
+        streams: The task's descriptors from 0 on, which are below all that the server has received.
     """
     # A scheduler may signal every process, but the keeper must outlast the task's checkpoint.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
@@ -33,6 +37,8 @@ def fork_task(connection: int, *streams: int) -> list[str]:
         os.close(stream)
     with socket.socket(fileno=connection) as client:
         request = json.loads(client.recv(FORK_MESSAGE_BYTES))
+        if not read_variables.isdisjoint(request["environment"].keys() - {MARKER_ENV}):
+            os._exit(0)
         _replace_mark(request["environment"][MARKER_ENV])
         os.environ.update(request["environment"])
         process.adopt_orphans()

@@ -1,12 +1,12 @@
 """Runs a user's script in a fork, as `python SCRIPT` would."""
 
 import atexit
+import ctypes
 import gc
 import importlib
 import io
 import os
 import sys
-import threading
 import types
 from collections.abc import Sequence
 from importlib.machinery import PathFinder, SourceFileLoader
@@ -14,13 +14,15 @@ from pathlib import Path
 
 from fedtrain.common.short_process import freeze_imports
 from fedtrain.compat import prefer_fork
+from fedtrain.fork_server.safety import Unsafe
 
 _LOOP = ("fedtrain.participant.loop", "numpy.random", "concurrent.futures.thread")
 """What every round imports."""
 
 
 class Script:
-    """Imports a script's libraries in the server, with the script's own `statements`."""
+    """Imports a script's libraries in the server, with the script's own `statements`. Raises
+    Unsafe."""
 
     def __init__(self, path: str, statements: Sequence[str]) -> None:
         self._path = os.path.abspath(path)
@@ -35,11 +37,10 @@ class Script:
             # Until the script has imported NumPy, it may still set the variables that NumPy reads.
             for name in _LOOP if "numpy" in sys.modules else ():
                 importlib.import_module(name)
-        self._imported = set(sys.modules)
-        for name in self._imported - {"__main__", "sitecustomize"}:
+        for name in sys.modules.keys() - {"__main__", "sitecustomize"}:
             own = None if "." in name else PathFinder.find_spec(name, [folder, os.getcwd()])
             if own is not None and own.origin:
-                sys.exit(f"{own.origin} has the name of a module that the server has imported")
+                raise Unsafe(f"{own.origin} has the name of a module that the server has imported")
 
     def run(self) -> None:
         """Unlike with `runpy`, the script stays `__main__` while exit handlers and threads run."""
@@ -56,18 +57,22 @@ class Script:
         self._has_succeeded = True
 
     def _exit(self) -> None:
-        """Free what the script has made, which closes its files, but not the server's imports.
-        Copying their memory only to free it would take longer than a small model's training."""
-        if not self._has_succeeded or threading.active_count() > 1:
+        """Skip freeing the server's imports, which would copy all their memory first, unless the
+        script has left something that Python must close."""
+        # The server's own objects are frozen, and so not listed.
+        if not self._has_succeeded or any(map(_needs_closing, gc.get_objects())):
             gc.unfreeze()  # Python never frees frozen objects, which Triton reports as leaks.
             return
-        new = [*(name for name in sys.modules if name not in self._imported), "__main__"]
-        for name in reversed(new):  # A module comes after those that it imports.
-            if name.partition(".")[0] not in sys.stdlib_module_names:
-                getattr(sys.modules.get(name), "__dict__", {}).clear()
-        gc.collect()
-        # A library may hold a file too. The server's own objects are frozen, and so not listed.
-        for one in (*gc.get_objects(), sys.stdout, sys.stderr):
-            if issubclass(type(one), io.TextIOWrapper | io.BufferedWriter) and not one.closed:
-                one.flush()
+        sys.stdout.flush()
+        sys.stderr.flush()
+        ctypes.CDLL(None).fflush(None)
         os._exit(os.EX_OK)
+
+
+def _needs_closing(one: object) -> bool:
+    kind = type(one)  # A proxy may compute its __class__ with side effects.
+    if issubclass(kind, io.IOBase):
+        return not getattr(one, "closed", False)
+    if kind is types.GeneratorType:
+        return bool(getattr(one, "gi_suspended", False))
+    return hasattr(kind, "__del__")

@@ -29,7 +29,7 @@ def find(script: Path, folders: Sequence[str]) -> list[str]:
         search.follow_file(script, package="")
     has_torch = any(line.split()[1].split(".")[0] == "torch" for line in search.statements)
     # Every optimizer imports this, but it reads variables that a script may set after `torch`.
-    if has_torch and not search.names_torch_variable:
+    if has_torch and not search.may_configure_torch:
         search.statements.append("import torch._dynamo")
     return list(dict.fromkeys(search.statements))
 
@@ -37,7 +37,7 @@ def find(script: Path, folders: Sequence[str]) -> list[str]:
 class _Search:
     def __init__(self, folders: list[str]) -> None:
         self.statements: list[str] = []
-        self.names_torch_variable = False
+        self.may_configure_torch = False
         self._folders = folders
         self._seen: set[Path] = set()
 
@@ -49,7 +49,7 @@ class _Search:
         if file.suffix != ".py":
             raise _End
         source = file.read_bytes()
-        self.names_torch_variable |= b"TORCH" in source
+        self.may_configure_torch |= b"TORCH" in source or b"dotenv" in source
         for node in ast.parse(source).body:
             if isinstance(node, ast.Import | ast.ImportFrom):
                 if not node.is_lazy:
