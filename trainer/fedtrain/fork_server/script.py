@@ -72,7 +72,7 @@ class Script:
 def _needs_closing(one: object) -> bool:
     kind = type(one)  # A proxy may compute its __class__ with side effects.
     if issubclass(kind, io.IOBase):
-        return not getattr(one, "closed", False)
+        return kind is not io.FileIO and not getattr(one, "closed", False)  # that has no buffer
     if kind is types.GeneratorType:
         return bool(getattr(one, "gi_suspended", False))
     return hasattr(kind, "__del__")
