@@ -339,7 +339,7 @@ def test_a_rollback_takes_the_best_round_and_describe_names_it(init, capsys):
         run.write_status(status.replace(global_model=a_model(9), kept=[best]))
     assert "from round 1 of" in init(*words)
     assert main.main(["describe", str(finish("2").root)]) == 0
-    assert re.search(r"Continues: .* tickets \(round 1\)", capsys.readouterr().out)
+    assert re.search(r"Continues: .* tickets in out \(round 1\)", capsys.readouterr().out)
 
 
 def test_a_longer_second_training_also_keeps_every_head(init):
