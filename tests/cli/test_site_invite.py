@@ -100,6 +100,17 @@ def test_a_new_budget_gives_a_language_model_the_same_settings_as_init(tmp_path)
     spec = manifest.load_valid(str(file)).training["spec"]
     assert spec["adapters"] == {"aggregation": "FrozenA", "rank": 32}
     assert spec["strategy"] == {"name": "FedAdam", "learningRate": 0.004}
+    assert spec["recipe"]["loraLayers"] == 10
+
+
+@pytest.mark.parametrize(("rehearsed", "sites"), [(None, SITES), (8.0, SITES[:2])])
+def test_a_projects_rounds_and_interval_stay_as_the_user_wrote_them(tmp_path, rehearsed, sites):
+    with manifest.edit(file := a_project(tmp_path, rehearsed, "SFT")) as found:
+        found.training["spec"]["rounds"] = 200
+        found.training["spec"]["evaluation"]["every"] = 10
+    invite(file, *sites, URL, "--epsilon=3", "--person=mrn")
+    spec = manifest.load_valid(str(file)).training["spec"]
+    assert (spec["rounds"], spec["evaluation"]["every"]) == (200, 10)
 
 
 def invite_with_budget(folder, sites=SITES, **written):

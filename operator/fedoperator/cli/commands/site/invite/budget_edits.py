@@ -6,10 +6,12 @@ from fedoperator.api.secagg_rules import MIN_QUORUM
 from fedoperator.api.validation.shared_noise import LOCAL_SETTINGS, STRATEGIES
 from fedoperator.cli.commands import second_training
 from fedoperator.cli.commands.init.tuning import (
+    FEWEST_CHECKED,
     FULL_HEAD_RATE,
     PRIVATE_LENGTH_ANNOTATION,
     PRIVATE_RATE_ANNOTATION,
     choose_alone_epochs,
+    choose_check,
     choose_curve,
     choose_tuning,
     is_lowered_head_rate,
@@ -69,11 +71,12 @@ def leave_shared_noise(spec: Spec) -> None:
     spec["privacy"] = {"budget": spec["privacy"]["budget"], "noise": "Local"}
     spec.pop("strategy", None)
     if recipe := spec.get("recipe"):
-        tuned = choose_tuning(recipe["name"], [0], None)
-        spec["rounds"] = tuned["rounds"]
         _add_proximal_term(spec)
-        if spec.get("evaluation"):
-            spec["evaluation"] |= tuned["evaluation"]
+        usual = choose_tuning(recipe["name"], [0], spec["privacy"]["budget"]["epsilon"])
+        if spec.get("rounds") == usual["rounds"]:
+            spec["rounds"] = choose_tuning(recipe["name"], [0], None)["rounds"]
+        if (spec.get("evaluation") or {}).get("every") == usual["rounds"]:
+            spec["evaluation"]["every"] = spec["rounds"]
 
 
 def _undo_open_tuning(training: dict[str, Any], reasons: Reasons) -> None:
@@ -106,7 +109,7 @@ def _undo_head_tuning(spec: Spec, reasons: Reasons) -> None:
     any_count = {"last": None}  # It follows the number of rounds.
     has_curve = spec.get("keep") and spec["keep"] | any_count == curve.get("keep", {}) | any_count
     with reasons.because("scores now stay at the sites, where they cannot rank the models"):
-        if spec.get("evaluation") and spec.get("rounds"):
+        if _has_inits_interval(spec) and spec.get("rounds"):
             spec["evaluation"]["every"] = spec["rounds"]
         if has_curve:
             del spec["keep"]
@@ -123,12 +126,29 @@ def _undo_local_steps(spec: Spec, reasons: Reasons) -> None:
     usual = choose_tuning(recipe["name"], [0], None)
     with reasons.because(ONE_STEP):
         for name in LOCAL_SETTINGS:
-            if name in ("steps", "epochs") or recipe.get(name) == usual["recipe"].get(name):
+            is_length = name in ("steps", "epochs") and name in usual["recipe"]
+            if is_length or recipe.get(name) == usual["recipe"].get(name):
                 recipe.pop(name, None)
-        (spec.get("evaluation") or {}).pop("every", None)
+        if _has_inits_interval(spec):
+            spec["evaluation"].pop("every", None)
     is_usual = spec.get("adapters") == usual.get("adapters")
     if is_usual and not second_training.is_continued(spec):
         spec.pop("adapters", None)  # `_choose_weights` replaces them
+
+
+def _has_inits_interval(spec: Spec) -> bool:
+    """Whether the training has an evaluation, and `init` could have chosen how often it runs."""
+    if not (evaluation := spec.get("evaluation")):
+        return False
+    name, rounds = spec["recipe"]["name"], spec.get("rounds") or 0
+    chosen = {None, rounds}
+    for count in (rounds, choose_tuning(name, [0], None)["rounds"]):
+        parts = (
+            choose_check(name, [FEWEST_CHECKED], max(1, count)),
+            choose_curve(name, count, multi_label=False),
+        )
+        chosen |= {count, *(part["evaluation"]["every"] for part in parts if "evaluation" in part)}
+    return evaluation.get("every") in chosen
 
 
 def _choose_weights(spec: Spec, tuned: Spec, reasons: Reasons) -> None:
@@ -141,9 +161,11 @@ def _choose_weights(spec: Spec, tuned: Spec, reasons: Reasons) -> None:
             with reasons.because("noise on both of LoRA's factors would multiply"):
                 adapters["aggregation"] = aggregation
     elif is_new and "freezeBase" not in recipe:
-        with reasons.because(_FEW_WEIGHTS):
+        with reasons.because("the rates of shared noise were measured with these weights"):
             if "adapters" in tuned:
                 spec["adapters"] = tuned["adapters"]
+                if layers := tuned.get("recipe", {}).get("loraLayers"):
+                    recipe.setdefault("loraLayers", layers)  # More would get more noise.
             else:
                 recipe["freezeBase"] = True
     with reasons.because("shared noise forbids Product, and this trains the same weights"):
