@@ -1,8 +1,10 @@
 """Says which variant of a training a run is, in words that may be passed on."""
 
 import json
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Any
 
 from fedoperator.api.training import TrainingSpec
@@ -11,6 +13,8 @@ from fedoperator.common.formatting import truncate
 
 _HIDDEN = "(hidden)"
 _MAX_VALUE = 80
+_SECRET = "(?i:token|secret|password|api.?key)"
+"""How the name of an argument or a parameter ends if its value is a secret."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,19 +40,31 @@ class Variant:
 
 
 def redact(spec: TrainingSpec) -> dict[str, Any]:
-    """The spec without the values of `env`, which may be secrets, and without the folders above
-    an earlier run."""
-    document: dict[str, Any] = _hide_env(spec.to_dict())
+    """The spec without the values of `env` and of annotations, without other values that are named
+    like secrets, and without the folders above an earlier run."""
+    document: dict[str, Any] = _hide_secrets(spec.to_dict())
     if spec.model.earlier is not None:
         document["model"]["from"] = spec.model.earlier.rstrip("/").rpartition("/")[2]
     return document
 
 
-def _hide_env(node: Any, *, is_env: bool = False) -> Any:
+def _hide_secrets(node: Any, field: str = "") -> Any:
+    """`field` is the name under which the spec has `node`."""
+    if isinstance(node, list) and field in ("command", "args"):
+        return [_hide_word(word, before) for before, word in pairwise(["", *node])]
     if isinstance(node, list):
-        return [_hide_env(entry, is_env=is_env) for entry in node]
+        return [_hide_secrets(entry, field) for entry in node]
     if not isinstance(node, dict):
         return node
-    if is_env and "value" in node:
-        return node | {"value": _HIDDEN}
-    return {key: _hide_env(value, is_env=key == "env") for key, value in node.items()}
+    hidden = {key for key in node if field == "parameters" and re.search(f"{_SECRET}$", key)}
+    if field == "env":
+        hidden = {"value"}
+    elif field.lower().endswith("annotations"):
+        hidden = set(node)
+    return {key: _HIDDEN if key in hidden else _hide_secrets(node[key], key) for key in node}
+
+
+def _hide_word(word: str, before: str) -> str:
+    if before.startswith("-") and re.search(f"{_SECRET}$", before):
+        return _HIDDEN
+    return re.sub(rf"({_SECRET}[= ])\S+", rf"\1{_HIDDEN}", word)

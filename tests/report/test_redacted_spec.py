@@ -1,0 +1,22 @@
+"""A report gets passed on, so its copy of the spec has no secrets."""
+
+import json
+
+import pytest
+
+from fedoperator.report.text.variant import redact
+from tests.support.rounds.simulator import a_training
+
+
+@pytest.mark.promise
+def test_values_that_may_be_secrets_are_hidden_and_settings_stay():
+    trainer = {
+        "image": "trainer",
+        "command": ["sh", "-c", "HF_TOKEN=leak python train.py --password leak"],
+        "args": ["--api-key", "leak", "--token=leak", "--max-tokens", "77", "--rate=0.77"],
+        "env": [{"name": "ANY", "value": "leak"}],
+        "podAnnotations": {"example.org/any": "leak"},
+    }
+    parameters = {"api_key": "leak", "maxTokens": 77}
+    shown = json.dumps(redact(a_training(trainer=trainer, parameters=parameters).spec))
+    assert (shown.count("leak"), shown.count("77")) == (0, 3)
