@@ -532,7 +532,7 @@ spec:
                       type: string
                   file:
                     maxLength: 255
-                    pattern: ^[^/]+$
+                    pattern: ^[^/\x00-\x1f]+$
                     title: name of a file
                     type: string
                     description: The one file in your data folder that a recipe reads, in place of
@@ -1540,7 +1540,7 @@ spec:
                           type: string
                       file:
                         maxLength: 255
-                        pattern: ^[^/]+$
+                        pattern: ^[^/\x00-\x1f]+$
                         title: name of a file
                         type: string
                         description: The one file in your data folder that a recipe reads, in place

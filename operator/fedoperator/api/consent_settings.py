@@ -153,7 +153,8 @@ class SiteSettings(Model):
     over which it takes precedence. While this is set, no other command starts."""
 
     file: (
-        Annotated[str, Field(pattern="^[^/]+$", max_length=255, title="name of a file")] | None
+        Annotated[str, Field(pattern=r"^[^/\x00-\x1f]+$", max_length=255, title="name of a file")]
+        | None
     ) = None
     """The one file in your data folder that a recipe reads, in place of the training's patterns. If
     the training needs test records, some are held out. While it is set, no other command runs."""

@@ -13,7 +13,7 @@ from fedoperator.common.formatting import truncate
 
 _HIDDEN = "(hidden)"
 _MAX_VALUE = 80
-_SECRET = "(?i:token|secret|password|api.?key)"
+_SENSITIVE = "(?i:token|secret|password|api.?key)"
 """How the name of an argument or a parameter ends if its value is a secret."""
 
 
@@ -56,7 +56,7 @@ def _hide_secrets(node: Any, field: str = "") -> Any:
         return [_hide_secrets(entry, field) for entry in node]
     if not isinstance(node, dict):
         return node
-    hidden = {key for key in node if field == "parameters" and re.search(f"{_SECRET}$", key)}
+    hidden = {key for key in node if field == "parameters" and re.search(f"{_SENSITIVE}$", key)}
     if field == "env":
         hidden = {"value"}
     elif field.lower().endswith("annotations"):
@@ -65,6 +65,6 @@ def _hide_secrets(node: Any, field: str = "") -> Any:
 
 
 def _hide_word(word: str, before: str) -> str:
-    if before.startswith("-") and re.search(f"{_SECRET}$", before):
+    if before.startswith("-") and re.search(f"{_SENSITIVE}$", before):
         return _HIDDEN
-    return re.sub(rf"({_SECRET}[= ])\S+", rf"\1{_HIDDEN}", word)
+    return re.sub(rf"({_SENSITIVE}[= ])\S+", rf"\1{_HIDDEN}", word)

@@ -50,7 +50,10 @@ def build_row(entry: Entry) -> list[str]:
         _shorten_digest(entry),
         ", ".join(_list_details(entry)),
     )
-    return [truncate(escape.line(str(cell)), _DETAILS_LIMIT) for cell in cells]
+    row = [truncate(escape.line(str(cell)), _DETAILS_LIMIT) for cell in cells]
+    # The author is never cut off, and comes last, so that a typed name cannot pass for the terms.
+    row[-1] = ", ".join(filter(None, (row[-1], sentences.describe_author(entry))))
+    return row
 
 
 def write_csv(entries: Iterable[Entry], file: TextIO) -> None:
@@ -87,8 +90,6 @@ def format_time(entry: Entry) -> str:
 
 
 def _list_details(entry: Entry) -> Iterator[str]:
-    if author := sentences.describe_author(entry):
-        yield author
     if "role" in entry:
         yield str(entry["role"])
     if "fileCount" in entry:

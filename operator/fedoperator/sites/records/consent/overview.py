@@ -59,7 +59,8 @@ class Overview:
         learned from its data, because it does not know the model's whole history."""
         start = self.context.start
         if start is None:
-            return f"The coordinator has not said which model. It {self.describe_learning()}."
+            unknown = "The coordinator or your agent is too old to name the model"
+            return f"{unknown}. It {self.describe_learning()}."
         if start.source == "Script":
             return ""
         return f"{self.name_start()}, {CLAIM}. It {self.describe_learning()}."
