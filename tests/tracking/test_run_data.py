@@ -135,4 +135,10 @@ def test_sent_and_deleted_rounds_are_not_read() -> None:
     heard = Heard(first=2)
     training = a_training(rounds=10, history=4, status=at("Succeeded", 10))
     sync.catch_up(training, record_of, heard)
-    assert (asked, heard.numbers) == ([7, 8, 9, 10], [8, 9, 10])
+    assert (asked, heard.numbers) == ([2, 7, 8, 9, 10], [8, 9, 10])  # 2 shows that it is gone
+
+
+def test_the_rounds_that_a_local_run_keeps_beyond_its_history_are_sent() -> None:
+    heard = Heard(first=2)
+    sync.catch_up(a_training(rounds=6, history=2, status=at("Succeeded", 6)), a_round, heard)
+    assert heard.numbers == [2, 3, 4, 5, 6]

@@ -113,4 +113,4 @@ def test_a_result_is_shown_as_its_receipt_leaves(tmp_path: Path, capsys) -> None
 @pytest.mark.parametrize(("event", "shown"), [("result", "2.288"), ("limit set", "2.28721")])
 def test_the_table_never_rounds_epsilon_down(event: str, shown: str) -> None:
     entry = {"number": 1, "time": "", "event": event, "epsilon": 2.28721}
-    assert formats.build_row(entry)[-1].split(", ")[-1] == f"epsilon {shown}"
+    assert formats.build_row(entry)[-1].split(", ")[0] == f"epsilon {shown}"

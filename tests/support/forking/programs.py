@@ -91,8 +91,6 @@ def choose_server(words: list[str], environment: dict[str, str], root: str) -> s
     program = drop_options(words)
     if program[:2] == ["-m", "fedtrain.fork_server"]:  # It needs the imports of its own program.
         program = program[2:] if program[2].endswith(".py") else ["-m", *program[2:]]
-        if program[:2] == ["-m", "fedtrain.aggregation"]:
-            environment = environment | {"OMP_NUM_THREADS": "1"}  # as it sets itself
     kind = None
     if len(program) > 1 and program[0] == "-m":
         kind = _MODULES.get(program[1])
