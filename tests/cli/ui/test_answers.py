@@ -153,7 +153,9 @@ def test_the_fields_save_what_the_flags_save(site, tmp_path, monkeypatch):
     flags += ["--person=id", "--column=text=Befund"]
     flags += ["--map-label=Herz=heart", "--map-label=Haut=skin"]
     assert main.main(["consent", NAME, f"--out={tmp_path / 'out'}", *flags]) == 0
-    assert site.consents.read(NAME).spec == clicked
+    typed_in = site.consents.read(NAME).spec
+    assert (clicked.author.via, typed_in.author.via) == ("Page", "Command")
+    assert typed_in.replace(author=None) == clicked.replace(author=None)
 
     # The form starts with these settings, and an emptied field takes one away.
     assert "already allowed" in site.allow(fill(site, until=UNTIL))
