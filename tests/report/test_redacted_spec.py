@@ -20,3 +20,9 @@ def test_values_that_may_be_secrets_are_hidden_and_settings_stay():
     parameters = {"api_key": "leak", "maxTokens": 77}
     shown = json.dumps(redact(a_training(trainer=trainer, parameters=parameters).spec))
     assert (shown.count("leak"), shown.count("77")) == (0, 3)
+
+
+def test_a_parameter_that_is_named_like_a_trainers_field_is_shown():
+    parameters = {"args": [1, 2], "hub": {"token": "leak"}}
+    shown = redact(a_training(parameters=parameters).spec)["parameters"]
+    assert shown == {"args": [1, 2], "hub": {"token": "(hidden)"}}

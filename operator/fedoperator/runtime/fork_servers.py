@@ -31,14 +31,15 @@ _NAME = "fork-server".ljust(255, "-")
 
 
 def describe_participant(spec: TrainingSpec, name: str) -> ForkOffer:
-    """The participants take turns between two groups."""
+    """The variables in which the participants differ, and which of two groups this one is in."""
     settings = []
     for party in spec.parties:
         own = party.trainer.env if party.trainer else None
         variables = spec.trainer.env if own is None else own
         settings.append({(variable.name, variable.value) for variable in variables or ()})
     differing = set.union(*settings) - set.intersection(*settings)
-    group = sum(party.name == name for party in spec.parties[1::2])
+    second_group = {party.name for party in spec.parties[1::2]}
+    group = 1 if name in second_group else 0
     return ForkOffer(own_variables=sorted({variable for variable, _ in differing}), group=group)
 
 
@@ -120,7 +121,7 @@ class ForkServers:
         self, command: processes.Command, marker: str, offer: ForkOffer | None
     ) -> Fork | None:
         environment = command.environment | {MARKER_ENV: marker}
-        if offer is not None:
+        if offer is not None:  # The launcher gets the socket after its three streams.
             environment[FORK_SERVERS_ENV] = replace(offer, descriptor=3).encode()
         request = plan_fork(command.arguments, environment, command.folder, offer or ForkOffer())
         if request is None:

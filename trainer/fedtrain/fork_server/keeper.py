@@ -64,7 +64,7 @@ def _replace_mark(mark: str) -> None:
 
 
 def _keep(pid: int, client: socket.socket, hangup: int) -> NoReturn:
-    """Report the task's pid and its exit code. If the client has gone, send it `hangup`."""
+    """Report the task's pid and its exit code. If the client ends, send the task `hangup`."""
 
     def signal_without_client() -> None:
         with contextlib.suppress(ConnectionError):

@@ -50,18 +50,31 @@ def redact(spec: TrainingSpec) -> dict[str, Any]:
 
 def _hide_secrets(node: Any, field: str = "") -> Any:
     """`field` is the name under which the spec has `node`."""
+    if field == "parameters":
+        return _hide_parameters(node)
     if isinstance(node, list) and field in ("command", "args"):
         return [_hide_word(word, before) for before, word in pairwise(["", *node])]
     if isinstance(node, list):
         return [_hide_secrets(entry, field) for entry in node]
     if not isinstance(node, dict):
         return node
-    hidden = {key for key in node if field == "parameters" and re.search(f"{_SENSITIVE}$", key)}
+    hidden = set()
     if field == "env":
         hidden = {"value"}
     elif field.lower().endswith("annotations"):
         hidden = set(node)
     return {key: _HIDDEN if key in hidden else _hide_secrets(node[key], key) for key in node}
+
+
+def _hide_parameters(node: Any, name: str = "") -> Any:
+    """Parameters have any shape, and their names are the user's."""
+    if re.search(f"{_SENSITIVE}$", name):
+        return _HIDDEN
+    if isinstance(node, list):
+        return [_hide_parameters(entry) for entry in node]
+    if isinstance(node, dict):
+        return {key: _hide_parameters(value, key) for key, value in node.items()}
+    return node
 
 
 def _hide_word(word: str, before: str) -> str:

@@ -109,7 +109,7 @@ def _undo_head_tuning(spec: Spec, reasons: Reasons) -> None:
     any_count = {"last": None}  # It follows the number of rounds.
     has_curve = spec.get("keep") and spec["keep"] | any_count == curve.get("keep", {}) | any_count
     with reasons.because("scores now stay at the sites, where they cannot rank the models"):
-        if _has_inits_interval(spec) and spec.get("rounds"):
+        if _is_interval_from_init(spec) and spec.get("rounds"):
             spec["evaluation"]["every"] = spec["rounds"]
         if has_curve:
             del spec["keep"]
@@ -129,14 +129,14 @@ def _undo_local_steps(spec: Spec, reasons: Reasons) -> None:
             is_length = name in ("steps", "epochs") and name in usual["recipe"]
             if is_length or recipe.get(name) == usual["recipe"].get(name):
                 recipe.pop(name, None)
-        if _has_inits_interval(spec):
+        if _is_interval_from_init(spec):
             spec["evaluation"].pop("every", None)
     is_usual = spec.get("adapters") == usual.get("adapters")
     if is_usual and not second_training.is_continued(spec):
         spec.pop("adapters", None)  # `_choose_weights` replaces them
 
 
-def _has_inits_interval(spec: Spec) -> bool:
+def _is_interval_from_init(spec: Spec) -> bool:
     """Whether the training has an evaluation, and `init` could have chosen how often it runs."""
     if not (evaluation := spec.get("evaluation")):
         return False
