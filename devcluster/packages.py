@@ -32,6 +32,7 @@ SERVICES = ("docker-registry", "nginx", "prometheus", "prometheus-node-exporter"
 UNITS = pathlib.Path("/lib/systemd/system")
 SYSTEMD = pathlib.Path("/run/systemd/system")
 """A folder that exists if systemd runs."""
+LOCK_LIMIT = 10 * 60.0
 
 
 def _present(mark: str) -> bool:
@@ -50,6 +51,26 @@ def extend_path() -> None:
     os.environ["PATH"] = ":".join(path + missing)
 
 
+def run_apt(*arguments: str, seconds: float) -> None:
+    """Run apt-get, and try again while another program, such as a new machine's first upgrade,
+    holds one of its locks. Raises DevclusterError.
+
+    apt's own DPkg::Lock::Timeout does not cover the locks of the package lists and the downloads.
+    """
+    environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive", "LC_ALL": "C"}
+
+    def has_run() -> bool:
+        try:
+            shell.run("apt-get", *arguments, seconds=seconds, environment=environment)
+        except report.DevclusterError as error:
+            if "Could not get lock" not in str(error):
+                raise
+            return False
+        return True
+
+    report.wait_for("apt's lock", has_run, seconds=LOCK_LIMIT)
+
+
 def ensure(needed: collections.abc.Mapping[str, str] = NEEDED) -> None:
     """Install missing packages, and disable the services that come with them.
 
@@ -62,11 +83,9 @@ def ensure(needed: collections.abc.Mapping[str, str] = NEEDED) -> None:
     if not shell.has("apt-get"):
         raise report.DevclusterError(f"install the equivalents of {', '.join(missing)} first")
     earlier = _services()
-    environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
     with report.step(f"installing {', '.join(missing)}"):
-        shell.run("apt-get", "update", seconds=300, environment=environment)
-        command = ("apt-get", "install", "-y", "--no-install-recommends", *missing)
-        shell.run(*command, seconds=900, environment=environment)
+        run_apt("update", seconds=300)
+        run_apt("install", "-y", "--no-install-recommends", *missing, seconds=900)
     if SYSTEMD.exists() and shell.has("systemctl"):
         # Debian starts the services of a new package at once. Services like docker-registry would
         # use ports and memory that the cluster needs.

@@ -38,9 +38,9 @@ def unpack_packages() -> Path:
             return folder
         with tempfile.TemporaryDirectory(dir=folder.parent) as archives:
             options = ["--download-only", "--reinstall", "--no-install-recommends", "-y"]
-            options += ["-o", f"Dir::Cache::archives={archives}", "-o", "DPkg::Lock::Timeout=300"]
-            shell.run("apt-get", "update", seconds=300)
-            shell.run("apt-get", "install", *options, *PACKAGES, seconds=900)
+            options += ["-o", f"Dir::Cache::archives={archives}"]
+            packages.run_apt("update", seconds=300)
+            packages.run_apt("install", *options, *PACKAGES, seconds=900)
             files = Path(archives, "files")
             for archive in Path(archives).glob("*.deb"):
                 shell.run("dpkg", "--extract", archive, files)
