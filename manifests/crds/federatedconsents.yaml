@@ -990,7 +990,7 @@ spec:
                           type: string
                         maxItems: 100
                         type: array
-                        description: Their names, if the coordinator names the members.
+                        description: Their names, if the coordinator names the participants.
                         x-kubernetes-list-type: atomic
                     required:
                     - source
@@ -2236,7 +2236,7 @@ spec:
                           type: string
                         maxItems: 100
                         type: array
-                        description: Their names, if the coordinator names the members.
+                        description: Their names, if the coordinator names the participants.
                         x-kubernetes-list-type: atomic
                     required:
                     - source

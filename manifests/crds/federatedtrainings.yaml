@@ -2400,7 +2400,7 @@ spec:
                     type: string
                     description: 'What an update is weighted by: the samples or tokens that the script
                       reports, or Uniform. Default: Samples, which a recipe caps, or takes the root
-                      of, so that small members count.'
+                      of, so that small participants count.'
                   max:
                     maximum: 9007199254740991
                     minimum: 1

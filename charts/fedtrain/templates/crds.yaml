@@ -998,7 +998,7 @@ spec:
                           type: string
                         maxItems: 100
                         type: array
-                        description: Their names, if the coordinator names the members.
+                        description: Their names, if the coordinator names the participants.
                         x-kubernetes-list-type: atomic
                     required:
                     - source
@@ -2244,7 +2244,7 @@ spec:
                           type: string
                         maxItems: 100
                         type: array
-                        description: Their names, if the coordinator names the members.
+                        description: Their names, if the coordinator names the participants.
                         x-kubernetes-list-type: atomic
                     required:
                     - source
@@ -5350,7 +5350,7 @@ spec:
                     type: string
                     description: 'What an update is weighted by: the samples or tokens that the script
                       reports, or Uniform. Default: Samples, which a recipe caps, or takes the root
-                      of, so that small members count.'
+                      of, so that small participants count.'
                   max:
                     maximum: 9007199254740991
                     minimum: 1

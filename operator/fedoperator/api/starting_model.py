@@ -29,4 +29,4 @@ class StartingModel(StatusModel):
     """Whether some participants were not in the earlier training, or at another site."""
 
     newcomers: Annotated[list[Name], Field(max_length=MAX_MEMBERS)] | None = None
-    """Their names, if the coordinator names the members."""
+    """Their names, if the coordinator names the participants."""
