@@ -4,8 +4,9 @@ import json
 
 import pytest
 
+from fedoperator.report.pages import page
 from fedoperator.report.text.variant import redact
-from tests.support.rounds.simulator import a_training
+from tests.support.rounds.simulator import a_cluster, a_training
 
 
 @pytest.mark.promise
@@ -26,3 +27,14 @@ def test_a_parameter_that_is_named_like_a_trainers_field_is_shown():
     parameters = {"args": [1, 2], "hub": {"token": "leak"}}
     shown = redact(a_training(parameters=parameters).spec)["parameters"]
     assert shown == {"args": [1, 2], "hub": {"token": "(hidden)"}}
+
+
+@pytest.mark.promise
+def test_no_part_of_the_page_shows_a_secret():
+    trainer = {"image": "trainer", "args": ["--token", "s3cret"]}
+    trainer["env"] = [{"name": "ANY", "value": "s3cret"}]
+    parameters = {"api_key": "s3cret", "hub": {"token": "s3cret"}, "rate": 0.77}
+    cluster = a_cluster(2, trainer=trainer, parameters=parameters).in_round(2)
+    html = page.render(cluster.training, list(cluster.rounds.values()))
+    assert "rate 0.77" in html
+    assert html.count("s3cret") == 0

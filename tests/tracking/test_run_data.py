@@ -5,6 +5,8 @@ is over.
 import re
 from typing import Any
 
+import pytest
+
 from fedoperator.api.round import FederatedRound
 from fedoperator.tracking import run_data, sync
 from tests.support.tracking.rounds import Heard, a_round, a_training, at
@@ -81,6 +83,14 @@ def test_names_are_such_as_mlflow_takes() -> None:
     )
     for name in run_data.build_step(training, everything).values:
         assert MLFLOW.match(name), name
+
+
+@pytest.mark.promise
+def test_a_tracker_gets_no_parameter_that_is_named_like_a_secret() -> None:
+    training = a_training(parameters={"api_key": "s3cret", "hub": {"token": "s3cret", "rate": 7}})
+    params = run_data.build_run(training).params
+    assert params["parameters.hub.rate"] == "7"
+    assert "s3cret" not in str(params)
 
 
 def test_parameters_are_bounded_and_only_what_is_fixed() -> None:

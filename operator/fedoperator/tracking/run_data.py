@@ -17,6 +17,7 @@ from fedoperator.api.task_status import TaskStatus
 from fedoperator.api.training import Training
 from fedoperator.api.validation import immutability
 from fedoperator.common.formatting import seconds_between, truncate
+from fedoperator.common.redaction import hide_secrets
 from fedoperator.rounds.scores import evaluation
 from fedoperator.rounds.scores.totals import Totals
 from fedoperator.verdicts import attendance, findings, guarantee, membership_risk, memorization
@@ -203,7 +204,7 @@ def _add_prefix(subject: str, values: Mapping[str, float]) -> Iterator[tuple[str
 
 
 def _params(training: Training) -> dict[str, str]:
-    document = training.effective_spec.to_dict()
+    document = hide_secrets(training.effective_spec.to_dict())
     flat: dict[str, str] = {}
     for field in immutability.IMMUTABLE_FIELDS:
         path = [to_camel(name) for name in field.split(".")]

@@ -1,20 +1,15 @@
 """Says which variant of a training a run is, in words that may be passed on."""
 
 import json
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import pairwise
 from typing import Any
 
 from fedoperator.api.training import TrainingSpec
-from fedoperator.common import field_paths
+from fedoperator.common import field_paths, redaction
 from fedoperator.common.formatting import truncate
 
-_HIDDEN = "(hidden)"
 _MAX_VALUE = 80
-_SENSITIVE = "(?i:token|secret|password|api.?key)"
-"""How the name of an argument or a parameter ends if its value is a secret."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,44 +35,8 @@ class Variant:
 
 
 def redact(spec: TrainingSpec) -> dict[str, Any]:
-    """The spec without the values of `env` and of annotations, without other values that are named
-    like secrets, and without the folders above an earlier run."""
-    document: dict[str, Any] = _hide_secrets(spec.to_dict())
+    """The spec without its secrets, and without the folders above an earlier run."""
+    document: dict[str, Any] = redaction.hide_secrets(spec.to_dict())
     if spec.model.earlier is not None:
         document["model"]["from"] = spec.model.earlier.rstrip("/").rpartition("/")[2]
     return document
-
-
-def _hide_secrets(node: Any, field: str = "") -> Any:
-    """`field` is the name under which the spec has `node`."""
-    if field == "parameters":
-        return _hide_parameters(node)
-    if isinstance(node, list) and field in ("command", "args"):
-        return [_hide_word(word, before) for before, word in pairwise(["", *node])]
-    if isinstance(node, list):
-        return [_hide_secrets(entry, field) for entry in node]
-    if not isinstance(node, dict):
-        return node
-    hidden = set()
-    if field == "env":
-        hidden = {"value"}
-    elif field.lower().endswith("annotations"):
-        hidden = set(node)
-    return {key: _HIDDEN if key in hidden else _hide_secrets(node[key], key) for key in node}
-
-
-def _hide_parameters(node: Any, name: str = "") -> Any:
-    """Parameters have any shape, and their names are the user's."""
-    if re.search(f"{_SENSITIVE}$", name):
-        return _HIDDEN
-    if isinstance(node, list):
-        return [_hide_parameters(entry) for entry in node]
-    if isinstance(node, dict):
-        return {key: _hide_parameters(value, key) for key, value in node.items()}
-    return node
-
-
-def _hide_word(word: str, before: str) -> str:
-    if before.startswith("-") and re.search(f"{_SENSITIVE}$", before):
-        return _HIDDEN
-    return re.sub(rf"({_SENSITIVE}[= ])\S+", rf"\1{_HIDDEN}", word)
