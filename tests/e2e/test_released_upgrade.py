@@ -196,8 +196,9 @@ def test_trainings_continue_in_their_pods_and_with_their_consent(released):
             train_with_released_agent(released)
         start("plain", released.trainer, a_script(GATE), **TRAININGS["plain"])  # unchanged
         assert wait_for_trainers(number) == trainers
+        assert status_of("plain")["exchangeAccess"] == "Served"
         for pod in pods("plain", "fedtrain.dev/role=train"):
-            assert "plain-exchange" in claims.list_mounted(pod["spec"])
+            assert "plain-exchange" not in claims.list_mounted(pod["spec"])
         for pod in trainers:
             stack.kubectl("exec", "-n", *pod, "--", "touch", f"/tmp/{number}")
 
