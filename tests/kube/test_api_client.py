@@ -1,16 +1,18 @@
 """The operator and the command line reach the API server wherever kubectl does."""
 
 import contextlib
+import http.server
 import json
 import os
 import socket
+import threading
 from pathlib import Path
 
 import pytest
 import websocket
 from kubernetes.stream import ws_client
 
-from fedoperator.client.kube import KubeClient
+from fedoperator.client.kube import ApiError, KubeClient
 from fedoperator.common.errors import UsageError
 from fedoperator.kube import api_session
 from tests.support.sites.pki import Pki, answering, tunneling
@@ -62,6 +64,29 @@ def test_no_proxy_exempts_the_api_server(tmp_path, monkeypatch, host, no_proxy, 
         with pytest.raises(websocket.WebSocketBadStatusException):  # as `exec` in a pod begins
             ws_client.create_websocket(command.client.configuration, f"wss://{server}/exec")
     assert (len(api.heads), len(proxy.heads)) == (2, 0 if is_direct else 2)
+
+
+def test_a_first_read_is_repeated_only_if_the_api_server_is_busy(tmp_path):
+    """It responds with 429 while it fills its cache of a new CRD."""
+    codes = [503, 429, 200]
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(codes.pop(0))
+            self.end_headers()
+            self.wfile.write(b"{}")
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as api:
+        threading.Thread(target=api.serve_forever, daemon=True).start()
+        config = a_kubeconfig(Pki(tmp_path).ca("ca").file, f"127.0.0.1:{api.server_port}")
+        config.write_text(config.read_text().replace("https://", "http://"))
+        command = KubeClient("default", config)
+        try:
+            with pytest.raises(ApiError, match="503"):
+                command.read("/version")
+            assert command.read("/version") == {}
+        finally:
+            api.shutdown()
 
 
 def test_the_proxy_of_a_kubeconfig_is_used_even_for_loopback(tmp_path):

@@ -48,7 +48,7 @@ class KubeClient:
     """
 
     retry_timeout = 300.0
-    """Seconds for which `read` retries, once the API server has responded to an earlier request."""
+    """Seconds for which `read` retries, once the API server has responded."""
 
     def __init__(
         self,
@@ -119,12 +119,14 @@ class KubeClient:
 
     def read(self, path: str, **query: str) -> Document | None:
         """Read an object, or return None if it does not exist. See `retry_timeout`."""
-        until, failures = time.monotonic() + (self.retry_timeout if self._has_connected else 0.0), 0
+        until, failures = time.monotonic() + self.retry_timeout, 0
         while True:
             try:
                 found: Document | None = self._request("GET", path, query)
             except ApiError as error:
-                if error.retryable and time.monotonic() < until:
+                # A busy API server shows that the address is right, unlike a proxy's 503.
+                has_responded = self._has_connected or error.status == 429
+                if error.retryable and has_responded and time.monotonic() < until:
                     failures += 1
                     time.sleep(backoff.delay(failures, 1.0, 30.0))
                     continue
