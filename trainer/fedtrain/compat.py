@@ -94,6 +94,7 @@ NORM_BASE = PrivateName[Any]("torch", "_NormBase", "nn.modules.batchnorm")
 HAS_STORAGE = PrivateName[Any]("torch", "_has_storage", "_C")
 HAS_AVX512_BF16 = PrivateName[Any]("torch", "_is_avx512_bf16_supported", "cpu")
 HAS_AMX = PrivateName[Any]("torch", "_is_amx_tile_supported", "cpu")
+DYNAMO = PrivateName[Any]("torch", "_dynamo")
 SOFTMAX_BACKWARD = PrivateName[Any]("torch", "_softmax_backward_data")
 WORKER_SIGNALS = PrivateName[Any](
     "torch", "_set_worker_signal_handlers", "utils.data._utils.signal_handling"

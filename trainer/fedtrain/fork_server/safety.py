@@ -55,7 +55,7 @@ def _note_variables() -> Iterator[set[str]]:
     names: set[str] = set()
     usual = type(os.environ)
 
-    def read(environment: os._Environ[str], name: str) -> str:
+    def read(environment: Any, name: str) -> str:
         names.add(name)
         return usual.__getitem__(environment, name)
 

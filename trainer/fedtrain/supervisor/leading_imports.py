@@ -12,6 +12,8 @@ from collections.abc import Iterator, Sequence
 from importlib.machinery import PathFinder
 from pathlib import Path
 
+lazy from fedtrain import compat
+
 _LIBRARY_FOLDERS = ("site-packages", "dist-packages")
 _STANDARD_LIBRARY = Path(ast.__file__).parent
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.TypeAlias, ast.Pass)
@@ -30,7 +32,7 @@ def find(script: Path, folders: Sequence[str]) -> list[str]:
     has_torch = any(line.split()[1].split(".")[0] == "torch" for line in search.statements)
     # Every optimizer imports this, but it reads variables that a script may set after `torch`.
     if has_torch and not search.may_configure_torch:
-        search.statements.append("import torch._dynamo")
+        search.statements.append(f"import torch.{compat.DYNAMO.name}")
     return list(dict.fromkeys(search.statements))
 
 
