@@ -278,7 +278,8 @@ def test_an_outdated_residual_is_overwritten_only_if_that_is_safe(
     with old.open("rb") as opened:
         send(3)
         new = state / "3-1/residual.safetensors"
-        assert os.path.samestat(os.fstat(opened.fileno()), new.stat()) == (outdated == "intact")
+        is_reused = os.path.samestat(os.fstat(opened.fileno()), new.stat())
+        assert is_reused == (outdated in ("intact", "truncated"))
     with TensorFile.open(new) as file:
         assert file.read("w").tobytes() == left.tobytes()
     assert sorted(path.name for path in state.iterdir()) == ["2-1", "3-1"]

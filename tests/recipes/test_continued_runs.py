@@ -3,6 +3,7 @@
 import pytest
 
 from fedoperator.runtime.run_directory import RunDir
+from fedtrain.contract import select_scores
 from tests.support.local.continuation import train
 from tests.support.recipes.classifier import LABELS, make_rows, save_base, write_table
 
@@ -38,5 +39,5 @@ def test_the_initial_scores_are_the_earlier_final_ones(tmp_path, recipe, fields)
         status = RunDir(tmp_path / f"runs/{name}-out").read_training().status
         scores.append(status.baselines.participants[0])
     first, second = scores
-    assert second.initial == pytest.approx(first.together)
+    assert select_scores(second.initial) == pytest.approx(select_scores(first.together))
     assert first.initial["loss"] > second.initial["loss"] > second.together["loss"]

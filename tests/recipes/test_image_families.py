@@ -176,7 +176,9 @@ def test_several_threads_get_what_one_gets(tmp_path, family):
 
 @for_release
 @pytest.mark.parametrize(("image_size", "tokens"), [(512, 64), (None, 1088)])
-def test_the_published_smolvlm_is_accepted(image_size, tokens):
+def test_the_published_smolvlm_is_accepted(image_size, tokens, monkeypatch):
+    # The machine may set a timeout of decades, which overflows in the library.
+    monkeypatch.setattr(huggingface_hub.constants, "HF_HUB_ETAG_TIMEOUT", 120)
     folder = huggingface_hub.snapshot_download(
         "HuggingFaceTB/SmolVLM-256M-Instruct", allow_patterns=["*.json"]
     )
