@@ -119,7 +119,8 @@ class KubeClient:
 
     def read(self, path: str, **query: str) -> Document | None:
         """Read an object, or return None if it does not exist. See `retry_timeout`."""
-        until, failures = time.monotonic() + self.retry_timeout, 0
+        until = time.monotonic() + self.retry_timeout
+        failures = 0
         while True:
             try:
                 found: Document | None = self._request("GET", path, query)
